@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"runtime"
 	"runtime/pprof"
 	"slices"
@@ -307,6 +308,26 @@ func TestReleaseAfterOutlastsTheSession(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := client.Lock(t.Context(), name, coterie.MaxWait(0)); !errors.Is(err, api.ErrLockHeld) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestReleaseAfterOutlastsAFailureOfTheTokenFunction(t *testing.T) {
+	other, name := setUp(t)
+	var failuresLeft atomic.Int64
+	client := must(coterie.New(coterie.Config{Token: func() (string, error) {
+		if failuresLeft.Add(-1) >= 0 {
+			return "", errors.New("the vault is down")
+		}
+		return os.Getenv("COTERIE_ACCESS_TOKEN"), nil
+	}}))
+	defer client.Close()
+	lock := must(must(client.NewSession(t.Context(), time.Hour)).Lock(t.Context(), name))
+	failuresLeft.Store(1)
+	if err := lock.ReleaseAfter(time.Hour); err != nil {
+		t.Error(err)
+	}
+	if _, err := other.Lock(t.Context(), name, coterie.MaxWait(0)); !errors.Is(err, api.ErrLockHeld) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -25,7 +25,8 @@ type Config struct {
 	Endpoints []string
 	// Token returns the access token. It is called for each request, so the token can be replaced.
 	// The default is COTERIE_ACCESS_TOKEN, or else the file named by COTERIE_ACCESS_TOKEN_FILE.
-	// If a token from this function or that file expires, services and watches wait for a new one.
+	// If a token from this function or that file expires, or the function begins to fail,
+	// services and watches wait for a new one.
 	Token func() (string, error)
 	// TLS makes "host:port" mean HTTPS. The default uses the files named by COTERIE_CA, COTERIE_CERT
 	// and COTERIE_CERT_KEY, unless Endpoints has a URL with "http://".

@@ -254,8 +254,8 @@ func (s *Session) giveBackAfter(grant *Grant, w want, after time.Duration) error
 		if err == nil {
 			return s.released(grant, response, nil)
 		}
-		// The access token may be replaced soon.
-		if !hasCode(err, api.ErrAccessTokenInvalid) || !sleep(s.unclosed, longestPause/2) {
+		newTokenMayHelp := hasCode(err, api.ErrAccessTokenInvalid) || s.client.awaitsToken(err)
+		if !newTokenMayHelp || !sleep(s.unclosed, longestPause/2) {
 			refusal = err
 		}
 	}

@@ -2,6 +2,7 @@ package coterie
 
 import (
 	"context"
+	"errors"
 	"strings"
 
 	"coterie/api"
@@ -14,6 +15,9 @@ const (
 	tokenRefused
 )
 
+// errNoToken means that [Config.Token] has returned an error.
+var errNoToken = errors.New("coterie: no access token")
+
 // noteToken records that the cluster has accepted the client's token, if this attempt shows it.
 func (c *Client) noteToken(m message, problem *Error) {
 	// The first response to an idle worker can be the withdrawal of its wait.
@@ -23,15 +27,16 @@ func (c *Client) noteToken(m message, problem *Error) {
 	}
 }
 
-// awaitsToken reports whether err is the refusal of a token that has worked and can be replaced.
+// awaitsToken reports whether err is the refusal or the lack of a token that has worked and can be replaced.
 // Services and watches treat that as an outage, which this logs once.
 func (c *Client) awaitsToken(err error) bool {
 	// The token is missing while its file is being rewritten.
-	if !hasCode(err, api.ErrAccessTokenInvalid, api.ErrAccessTokenMissing) || !c.isTokenReplaceable {
+	isRefused := hasCode(err, api.ErrAccessTokenInvalid, api.ErrAccessTokenMissing)
+	if !isRefused && !errors.Is(err, errNoToken) || !c.isTokenReplaceable {
 		return false
 	}
 	if c.tokenState.CompareAndSwap(tokenAccepted, tokenRefused) {
-		c.config.Logger.Warn("coterie: the access token is refused; waiting for a new one", "error", err)
+		c.config.Logger.Warn("coterie: waiting for a new access token", "error", err)
 	}
 	return c.tokenState.Load() != tokenNeverAccepted
 }

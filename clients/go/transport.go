@@ -192,7 +192,7 @@ func (t *transport) authorize(m *message) *Error {
 	}
 	token, err := t.config.Token()
 	if err != nil {
-		return &Error{Detail: "cannot get the access token", Definite: true, causes: []error{err}}
+		return &Error{Detail: "cannot get the access token", Definite: true, causes: []error{err, errNoToken}}
 	}
 	if token = strings.TrimSpace(token); token != "" {
 		m.authorization = "Bearer " + token

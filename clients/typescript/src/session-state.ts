@@ -126,7 +126,7 @@ export class SessionState {
         return body;
       } catch (refusal) {
         // The access token may be replaced soon.
-        if (!isProblem(refusal, "access_token_invalid"))
+        if (!isProblem(refusal, "access_token_invalid") && !this.connection.awaitsToken(refusal))
           return { ...(await this.release(plain, number)), refusal };
       }
       await sleep(TOKEN_PAUSE_MS, this.closed);

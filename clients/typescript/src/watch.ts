@@ -64,6 +64,18 @@ export class Cursor {
   }
 }
 
+/** Return the header `authorization`, also after an outage of the source of the token. */
+async function authorizationOf(connection: Connection, signal: AbortSignal): Promise<string | undefined> {
+  for (;;) {
+    try {
+      return await abortable(connection.authorization(), signal);
+    } catch (error) {
+      if (signal.aborted || !connection.awaitsToken(error)) throw error;
+    }
+    await sleep(TOKEN_PAUSE_MS, signal);
+  }
+}
+
 /** Yield events in log order, without gaps and duplicates, through the failures of nodes. */
 export async function* watch(
   connection: Connection,
@@ -83,7 +95,7 @@ export async function* watch(
       [values].flat().map((value) => `${name}=${encodeURIComponent(value)}`),
     );
     const { call } = rawOperation(`GET /v1/watch?${query.join("&")}`);
-    const authorization = await abortable(connection.authorization(), scope.signal);
+    const authorization = await authorizationOf(connection, scope.signal);
     const link = nodes.link(authorization);
     const buffer: (WatchEvent | Resync)[] = [];
     const wakeup = new Wakeup();

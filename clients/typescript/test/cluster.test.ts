@@ -17,6 +17,8 @@ process.on("warning", (warning) => assert.fail(warning));
 /** The machine may be busy. */
 const patient = { timeoutMs: 120_000, session: { ttlMs: 600_000 } };
 
+const rootToken = () => readFileSync(process.env.COTERIE_ACCESS_TOKEN_FILE!, "utf8");
+
 async function until(condition: () => Promise<boolean>): Promise<void> {
   while (!(await condition())) await setTimeout(20);
 }
@@ -191,7 +193,7 @@ test("a worker continues after an outage of the source of its token", async () =
   let failuresLeft = 0;
   async function token(): Promise<string> {
     if (failuresLeft-- > 0) throw new Error("the vault is down");
-    return readFileSync(process.env.COTERIE_ACCESS_TOKEN_FILE!, "utf8");
+    return rootToken();
   }
   await using client = new Client({ ...patient, token, onError() {} });
   await using other = new Client(patient);
@@ -204,6 +206,40 @@ test("a worker continues after an outage of the source of its token", async () =
   await worker.stop();
   await worker.done;
   assert.deepEqual(bodies, ["first", "second"]);
+});
+
+const tokenFailures: Record<string, () => Promise<never>> = {
+  throws: () => Promise.reject(new Error("the vault is down")),
+  "throws no Error": () => Promise.reject({ status: 503 }),
+  hangs: () => new Promise(() => {}),
+};
+for (const [what, fail] of Object.entries(tokenFailures)) {
+  test(`a release and a watch outlast a token function that ${what}`, { timeout: 120_000 }, async () => {
+    let failuresLeft = 0;
+    const token = () => (failuresLeft-- > 0 ? fail() : rootToken());
+    await using client = new Client({ ...patient, timeoutMs: 5000, token, onError() {} });
+    const name = `vault-${what.replaceAll(" ", "-")}`;
+    await using kept = await client.lock(`${name}-kept`);
+    const held = await client.lock(name);
+    const { applied: after } = await client.call("getCluster", {});
+    failuresLeft = 2;
+    const released = held.release();
+    for await (const event of client.watch({ path: `/locks/${name}`, after })) {
+      if (event.what === "released") break;
+    }
+    await released;
+    assert.equal(kept.signal.aborted, false);
+  });
+}
+
+test("a release keeps its delay through a failure of the token function", async () => {
+  let failuresLeft = 0;
+  const token = () => (failuresLeft-- > 0 ? assert.fail("the vault is down") : rootToken());
+  await using client = new Client({ ...patient, token, onError() {} });
+  const held = await client.lock("vault-delay");
+  failuresLeft = 1;
+  await held.release({ afterMs: 600_000 });
+  await assert.rejects(client.lock("vault-delay", { waitMs: 0 }), { code: "lock_held" });
 });
 
 test("the token file may be missing while it is replaced", async (t) => {

@@ -8,7 +8,8 @@ export interface ConnectionOptions {
   /**
    * The access token, or a function that returns the current one for each request.
    * Default: `COTERIE_ACCESS_TOKEN`, or the content of the file `COTERIE_ACCESS_TOKEN_FILE`.
-   * If a token from a function or that file expires, or the function begins to throw, services and watches wait for a new one.
+   * If a token from a function or that file expires, or the function begins to throw or takes longer than `timeoutMs`,
+   * services and watches wait for a new one.
    */
   token?: string | (() => string | Promise<string>);
   /**

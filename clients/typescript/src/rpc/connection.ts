@@ -266,8 +266,10 @@ export class Connection {
     await this.nodes.ready();
     try {
       token ??= await (this.#token ??= this.#readToken());
-    } catch (error) {
-      if (isError(error)) this.#tokenErrors.add(error);
+    } catch (cause) {
+      this.closed.throwIfAborted();
+      const error = isError(cause) ? cause : new Error("the function for the token has failed", { cause });
+      this.#tokenErrors.add(error);
       throw error;
     }
     token = printable("token", token?.trim() || undefined, 8000);
@@ -317,13 +319,21 @@ export class Connection {
   }
 
   #readToken(): Promise<string | undefined> {
-    const token = Promise.resolve(this.platform.token());
+    const result = this.platform.token();
+    const token = result && typeof result === "object" ? this.#tokenInTime(result) : Promise.resolve(result);
     // A function that hangs once must not block all later calls.
     const cancelTimer = after(PAUSE_MAX_MS, () => (this.#token = undefined));
     return token.finally(() => {
       cancelTimer();
       this.#token = undefined;
     });
+  }
+
+  /** Releases and watches have no time limit, so they would wait for ever. Other calls reach their own limit first. */
+  async #tokenInTime(token: Promise<string | undefined>): Promise<string | undefined> {
+    const late = () => new Error("the function for the token does not return");
+    using scope = new Scope(this.closed).abortAfter(this.timeoutMs + PAUSE_MAX_MS, late);
+    return await abortable(Promise.resolve(token), scope.signal);
   }
 
   async #attempt(
