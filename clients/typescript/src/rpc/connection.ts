@@ -329,7 +329,7 @@ export class Connection {
     });
   }
 
-  /** Releases and watches have no time limit, so they would wait for ever. Other calls reach their own limit first. */
+  /** Releases and watches would otherwise wait for ever. A call with the default timeout and no wait ends earlier. */
   async #tokenInTime(token: Promise<string | undefined>): Promise<string | undefined> {
     const late = () => new Error("the function for the token does not return");
     using scope = new Scope(this.closed).abortAfter(this.timeoutMs + PAUSE_MAX_MS, late);
