@@ -17,6 +17,8 @@ const (
 	attemptTimeout = 2 * time.Second
 	// largeAttemptTimeout is the same for a request that is too large for the channel.
 	largeAttemptTimeout = 5 * time.Second
+	// A request that is refused after queuedTime has waited in the queue of a busy node.
+	queuedTime = 500 * time.Millisecond
 	// Pauses after all nodes have failed.
 	firstPause   = 50 * time.Millisecond
 	longestPause = time.Second
@@ -144,7 +146,8 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 			// A node that serves other calls is only busy, and new connections would add to the load.
 			before := served
 			served = c.transport.served.Load()
-			if stays = served > before; !stays {
+			wasQueued := time.Since(sent) >= queuedTime
+			if stays = served > before || wasQueued && !c.transport.allowBusyMove(); !stays {
 				served = -1 // The next node gets a pause and a repeat, too.
 			}
 			if stays && isTooLate(ctx, time.Since(sent)) {
@@ -190,7 +193,7 @@ var errTooLate = &Error{Detail: "no time for another attempt", Definite: true, R
 // the time until its last refusal. The repeat would only add load, and make the outcome unknown.
 func isTooLate(ctx context.Context, waited time.Duration) bool {
 	deadline, ok := ctx.Deadline()
-	return ok && waited >= longestPause/2 && time.Until(deadline) < longestPause+2*waited
+	return ok && waited >= queuedTime && time.Until(deadline) < longestPause+2*waited
 }
 
 // unreachableHint returns what to do if no node responds.

@@ -34,6 +34,8 @@ const (
 	// A single endpoint may be a load balancer that still sends connections to a frozen node. A client
 	// that reconnects there starts up to balancerHandshakes, one after each balancerWait.
 	balancerHandshakes, balancerWait = 4, 1500 * time.Millisecond
+	// busyMoveInterval is the time in which a client regains one move away from a busy node.
+	busyMoveInterval = 30 * time.Second
 	// redialPause is how long a link uses HTTP before it asks for a channel again.
 	redialPause = 30 * time.Second
 	// responseBytesMax is far above the few megabytes that a node can send.
@@ -67,6 +69,8 @@ type transport struct {
 	position int    // of the current node in the endpoints
 	link     *link  // to the current node; nil until it is needed
 	failures int    // links that have failed since the last response
+
+	busyMovesRegained time.Time // when the client has regained all its moves; see allowBusyMove
 }
 
 // A link is the use of one node. When it is dropped, all its attempts fail, so that requests that
@@ -421,6 +425,21 @@ func (t *transport) leave(l *link) bool {
 		return false
 	}
 	t.link, t.position = nil, (t.position+1)%len(t.config.Endpoints)
+	return true
+}
+
+// allowBusyMove reports whether the client may leave a busy node now, and if so, counts the move.
+// Each move needs new connections. If all nodes are busy, their handshakes would keep new clients out.
+// So a client has enough moves to reach each node once, and regains them slowly (a token bucket).
+func (t *transport) allowBusyMove() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	moves := max(len(t.config.Endpoints), 3) - 1 // One endpoint may be a load balancer.
+	debt := max(time.Until(t.busyMovesRegained), 0) + busyMoveInterval
+	if debt > time.Duration(moves)*busyMoveInterval {
+		return false
+	}
+	t.busyMovesRegained = time.Now().Add(debt)
 	return true
 }
 

@@ -91,6 +91,25 @@
     - {do: put, tube: $name, body: x}
     - {triggered: respond, expect: {endpoints: 2}}
 
+- name: third-node-after-two-busy-ones
+  rule: C18
+  steps:
+    - {do: connect, timeout_ms: 60000}
+    - {use: commands-have-begun}
+    - {fault: respond, match: /jobs, code: overloaded, for_ms: 600, times: 5}
+    - {do: put, tube: $name, body: x}
+    - {triggered: respond, expect: {endpoints: 3}}
+
+- name: busy-nodes-get-few-handshakes
+  rule: C18
+  steps:
+    - {fault: hold_handshake, for_ms: 1, times: all}
+    - {do: connect, timeout_ms: 60000}
+    - {use: commands-have-begun}
+    - {fault: respond, match: /jobs, code: overloaded, for_ms: 600, times: 8}
+    - {do: put, tube: $name, body: x}
+    - {triggered: hold_handshake, expect: {count: {not: {above: 4}}}}
+
 - name: lasting-rate-limit
   rule: C2
   each: [transport]

@@ -24,6 +24,8 @@ import { Window } from "./window.js";
 const ATTEMPT_MS = 5000;
 /** How long a release or a close delays its caller. It then continues in the background. */
 export const CLEAN_UP_MS = 3000;
+/** A request that is refused after this time has waited in the queue of a busy node. */
+const QUEUED_MS = 500;
 const PAUSE_FIRST_MS = 50;
 const PAUSE_MAX_MS = 1000;
 
@@ -221,17 +223,18 @@ export class Connection {
       if (isProblem(failure, "still_waiting")) this.#served++;
       if (failure instanceof ProblemError && failure.definite) definiteErrors++;
       otherClusters = isProblem(failure, "wrong_cluster") ? otherClusters + 1 : 0;
-      if (isProblem(failure, "overloaded") && !operation.urgent) neededMs = 2 * (now() - sentAts.at(-1)!);
+      const isBusy = isProblem(failure, "overloaded") && !operation.urgent;
+      const waitedMs = now() - sentAts.at(-1)!;
+      const wasQueued = waitedMs >= QUEUED_MS;
+      if (isBusy) neededMs = 2 * waitedMs;
       // A node that serves other calls is only busy, and new connections would add to the load.
       if (
         isLimit(failure) ||
-        (isProblem(failure, "overloaded") && !operation.urgent && this.#served > servedAtRefusal)
+        (isBusy && (this.#served > servedAtRefusal || (wasQueued && !this.nodes.allowBusyMove())))
       ) {
         servedAtRefusal = this.#served;
         // A repeat that still waits at the deadline would only add load, and make the outcome unknown.
-        const waitedMs = now() - sentAts.at(-1)!;
-        if (waitedMs >= PAUSE_MAX_MS / 2 && now() + PAUSE_MAX_MS + 2 * waitedMs > deadline)
-          throw unavailable();
+        if (wasQueued && now() + PAUSE_MAX_MS + 2 * waitedMs > deadline) throw unavailable();
         await this.pause(attempts * this.nodes.count, scope.signal, reply?.retryAfterS);
         continue;
       }

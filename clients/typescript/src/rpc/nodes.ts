@@ -1,8 +1,12 @@
 import type { Platform } from "../platform/types.js";
 import { onAbort } from "../signals.js";
+import { now } from "../time.js";
 import { KnownCluster } from "./cluster.js";
 import { Link } from "./link.js";
 import type { Push } from "./transport.js";
+
+/** The time in which a client regains one move away from a busy node. */
+const BUSY_MOVE_INTERVAL_MS = 30_000;
 
 export interface Subscriber {
   onPush(push: Push): void;
@@ -23,6 +27,7 @@ export class Nodes {
   /** To the same node, for the attempts that do not fit. */
   #spare?: Link;
   #index = 0;
+  #busyMovesRegainedAt = -Infinity;
 
   constructor(platform: Platform, closed: AbortSignal) {
     this.#platform = platform;
@@ -80,6 +85,19 @@ export class Nodes {
     this.#links.add(link);
     onAbort(link.closed, () => this.#links.delete(link));
     return link;
+  }
+
+  /**
+   * Return whether the client may leave a busy node now, and if so, count the move. Each move needs new connections.
+   * If all nodes are busy, their handshakes would keep new clients out. So a client has enough moves to reach each
+   * node once, and regains them slowly (a token bucket).
+   */
+  allowBusyMove(): boolean {
+    const moves = Math.max(this.count, 3) - 1; // One endpoint may be a load balancer.
+    const debtMs = Math.max(this.#busyMovesRegainedAt - now(), 0) + BUSY_MOVE_INTERVAL_MS;
+    if (debtMs > moves * BUSY_MOVE_INTERVAL_MS) return false;
+    this.#busyMovesRegainedAt = now() + debtMs;
+    return true;
   }
 
   /** Send new attempts to the next node. Those in progress can still get their responses. */
