@@ -147,7 +147,7 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 			before := served
 			served = c.transport.served.Load()
 			wasQueued := time.Since(sent) >= queuedTime
-			if stays = served > before || wasQueued && !c.transport.allowBusyMove(); !stays {
+			if stays = served > before || wasQueued && !c.transport.allowBusyMove(l); !stays {
 				served = -1 // The next node gets a pause and a repeat, too.
 			}
 			if stays && isTooLate(ctx, time.Since(sent)) {

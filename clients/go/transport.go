@@ -71,6 +71,7 @@ type transport struct {
 	failures int    // links that have failed since the last response
 
 	busyMovesRegained time.Time // when the client has regained all its moves; see allowBusyMove
+	lastBusy          *link     // the link of the last such move, which is current until it is dropped
 }
 
 // A link is the use of one node. When it is dropped, all its attempts fail, so that requests that
@@ -428,18 +429,22 @@ func (t *transport) leave(l *link) bool {
 	return true
 }
 
-// allowBusyMove reports whether the client may leave a busy node now, and if so, counts the move.
+// allowBusyMove reports whether the client may leave the busy node of l now. It counts one move
+// for all calls that were refused there.
 // Each move needs new connections. If all nodes are busy, their handshakes would keep new clients out.
 // So a client has enough moves to reach each node once, and regains them slowly (a token bucket).
-func (t *transport) allowBusyMove() bool {
+func (t *transport) allowBusyMove(l *link) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if l != t.link || l == t.lastBusy {
+		return true
+	}
 	moves := max(len(t.config.Endpoints), 3) - 1 // One endpoint may be a load balancer.
 	debt := max(time.Until(t.busyMovesRegained), 0) + busyMoveInterval
 	if debt > time.Duration(moves)*busyMoveInterval {
 		return false
 	}
-	t.busyMovesRegained = time.Now().Add(debt)
+	t.busyMovesRegained, t.lastBusy = time.Now().Add(debt), l
 	return true
 }
 

@@ -100,6 +100,15 @@
     - {do: put, tube: $name, body: x}
     - {triggered: respond, expect: {endpoints: 3}}
 
+- name: concurrent-calls-reach-the-third-node
+  rule: C18
+  steps:
+    - {do: connect, timeout_ms: 60000}
+    - {use: commands-have-begun}
+    - {fault: respond, match: /jobs, code: overloaded, for_ms: 600, times: 28}
+    - {do: burst, tube: $name, count: 4, sizes: [1]}
+    - {triggered: respond, expect: {endpoints: 3}}
+
 - name: busy-nodes-get-few-handshakes
   rule: C18
   steps:

@@ -230,7 +230,7 @@ export class Connection {
       // A node that serves other calls is only busy, and new connections would add to the load.
       if (
         isLimit(failure) ||
-        (isBusy && (this.#served > servedAtRefusal || (wasQueued && !this.nodes.allowBusyMove())))
+        (isBusy && (this.#served > servedAtRefusal || (wasQueued && !this.nodes.allowBusyMove(link))))
       ) {
         servedAtRefusal = this.#served;
         // A repeat that still waits at the deadline would only add load, and make the outcome unknown.

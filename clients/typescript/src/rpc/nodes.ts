@@ -92,7 +92,8 @@ export class Nodes {
    * If all nodes are busy, their handshakes would keep new clients out. So a client has enough moves to reach each
    * node once, and regains them slowly (a token bucket).
    */
-  allowBusyMove(): boolean {
+  allowBusyMove(link: Link): boolean {
+    if (link !== this.#current && link !== this.#spare) return true; // Another call has made this move.
     const moves = Math.max(this.count, 3) - 1; // One endpoint may be a load balancer.
     const debtMs = Math.max(this.#busyMovesRegainedAt - now(), 0) + BUSY_MOVE_INTERVAL_MS;
     if (debtMs > moves * BUSY_MOVE_INTERVAL_MS) return false;
