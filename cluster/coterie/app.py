@@ -301,6 +301,7 @@ class App:
         self._collector.collect_young()
         # A second state in memory would look like garbage.
         if not self._node.health.has_two_states:
+            self._collector.collect_replaced(self._node.engine.snapshots_installed)
             self._collector.collect_large(self._node.settings.memory_max)
 
     def _collect_old(self) -> None:

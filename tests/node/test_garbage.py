@@ -7,12 +7,15 @@ import random
 import sys
 import weakref
 
+import pytest
+
 from coterie.api.locks import AcquireLock
 from coterie.host.memory import resident_bytes
 from coterie.machine.machine import Machine
 from coterie.node.garbage import Collector, dismantle
 from tests.machine.all_walk import AllWalk
 from tests.machine.drive import Drive
+from tests.machine.kernel.test_accounts import FLOODS, Client, prepare_floods
 
 
 class Cycle:
@@ -53,7 +56,34 @@ def test_a_replaced_state_is_freed_in_steps() -> None:
     for _ in dismantle(machine):
         before, blocks = blocks, sys.getallocatedblocks() - empty
         assert before - blocks < full / 5
+    assert gc.collect() == 0  # This empties the free lists, whose blocks count as allocated.
     assert sys.getallocatedblocks() - empty < full / 10
+
+
+@pytest.mark.parametrize("flood", FLOODS)
+def test_nothing_remains_of_a_replaced_state(flood: str) -> None:
+    """Not even a cycle through records that the collector does not track."""
+    collector, drive = Collector(), Drive()
+    prepare_floods(drive, pools=500)
+    client = Client(drive, "ann")
+    for number in range(500):
+        client.send(FLOODS[flood](client, number))
+    blocks = []
+    for states in 1, 2:  # The first one fills caches.
+        list(dismantle(Machine.load(drive.machine.dump())))
+        collector.collect_replaced(states)
+        blocks.append(sys.getallocatedblocks())
+    assert blocks[1] - blocks[0] < 400
+
+
+def test_each_replaced_state_causes_one_collection() -> None:
+    collector = Collector()
+    for states, is_collected in (0, False), (1, True), (1, False), (3, True):
+        garbage = weakref.ref(cycle := Cycle(1))
+        collector.collect_young()
+        del cycle
+        collector.collect_replaced(states)
+        assert (garbage() is None) == is_collected
 
 
 def test_dismantling_changes_no_other_state_and_no_events(rng: random.Random) -> None:

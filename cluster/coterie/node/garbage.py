@@ -24,11 +24,12 @@ _FREED_PER_STEP = 2_000
 
 
 class Collector:
-    """Examines young objects often, and all objects only if the state does not explain their number or size."""
+    """Examines young objects often, and all objects only if much garbage is likely."""
 
     def __init__(self) -> None:
         self._unexplained = sys.getallocatedblocks()
         self._least_resident = 0
+        self._replaced_states = 0
 
     def take_over(self) -> None:
         """Stop the full collections of this process. Call this before the state is loaded."""
@@ -54,6 +55,19 @@ class Collector:
             gc.collect()
             self._unexplained = max(self._unexplained, sys.getallocatedblocks() - explained)
 
+    def collect_replaced(self, states: int) -> None:
+        """Free what `dismantle` has left of a state, if there is a new one. Call this about once a second.
+
+        The rest can be few blocks, but they are spread over all the memory of that state, and keep it resident.
+
+        Args:
+            states: number of states that snapshots have replaced since the start. All must be dismantled.
+        """
+        if states > self._replaced_states:
+            self._replaced_states = states
+            gc.collect()
+            release_freed()
+
     def collect_large(self, memory_max: int) -> None:
         """Examine all objects if the process has grown beyond its limit. Call this about once a second.
 
@@ -71,6 +85,7 @@ def dismantle(machine: Machine) -> Iterator[bool]:
     """Empty the tables of a state that is no longer used; yield True after each millisecond of work.
 
     The records in the tables are not changed, nor are events and rights, which others may still read.
+    So records with cycles remain, such as a tube and its timer; see `Collector.collect_replaced`.
     """
     found: list[object] = [machine.core, *machine.primitives]
     seen = {id(one) for one in (*found, machine.core.events)}

@@ -1,6 +1,6 @@
 """An hour on real processes, to find slow leaks: three equal rounds of incidents, of which the last may need no more than the second.
 
-Node n1 never restarts, because a restart would hide a leak.
+Node n1 never restarts, because a restart would hide a leak. Node n2 restarts in each round, and so shows how much memory the state needs.
 """
 
 from __future__ import annotations
@@ -23,6 +23,9 @@ BACKLOG: Final = 500_000
 _GROWTH_MAX: Final = 1.1
 _NOISE: Final = {"memory": 0, "disk": 64, "descriptors": 10, "latency": 2}
 """Further growth that is not a leak, in MiB, descriptors and ms. The log grows and shrinks by 64 MiB."""
+
+_MEMORY_RATIO_MAX: Final = 1.25
+"""Memory of a node, divided by that of n2. Unlike `_GROWTH_MAX`, this limit does not rise with the leaks of earlier rounds."""
 
 
 async def _leader_dies(drill: Drill) -> None:
@@ -119,6 +122,10 @@ async def long_run(drill: Drill) -> None:
     for (resource, owner), value in last.items():
         limit = _GROWTH_MAX * before[resource, owner] + _NOISE[resource]
         drill.require("recovers", value <= limit, f"the {resource} of {owner} still grows")
+    for node in "n1", "n3":
+        ratio = last["memory", node] / last["memory", "n2"]
+        problem = f"{node} needs {ratio:.2f} times the memory of a node that has restarted"
+        drill.require("recovers", ratio <= _MEMORY_RATIO_MAX, problem)
     async with drill.site.client() as client:
         jobs = (await client.tube("bulk").show()).delayed
     drill.require("safe", jobs == BACKLOG, f"the backlog has {jobs} jobs")
