@@ -24,8 +24,11 @@ _GROWTH_MAX: Final = 1.1
 _NOISE: Final = {"memory": 0, "disk": 64, "descriptors": 10, "latency": 2}
 """Further growth that is not a leak, in MiB, descriptors and ms. The log grows and shrinks by 64 MiB."""
 
-_MEMORY_RATIO_MAX: Final = 1.25
-"""Memory of a node, divided by that of n2. Unlike `_GROWTH_MAX`, this limit does not rise with the leaks of earlier rounds."""
+_MEMORY_RATIO_MAX: Final = 1.5
+"""Memory of a node, divided by that of n2. Unlike `_GROWTH_MAX`, this limit does not rise with the leaks of earlier rounds.
+
+A node that has had two states needs about 1.3 without a leak: Python returns only those arenas that are completely free.
+"""
 
 
 async def _leader_dies(drill: Drill) -> None:
