@@ -7,7 +7,7 @@ import contextlib
 import itertools
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from functools import partial
 from typing import cast
 
@@ -52,8 +52,7 @@ class Client:
 class Server(asyncio.Protocol):
     """The protocol of all connections."""
 
-    def __init__(self, clock: Callable[[], float]) -> None:
-        self.clock = clock
+    def __init__(self) -> None:
         self.now = 0.0
         self.limits = Limits(
             limit=32,
@@ -96,8 +95,8 @@ class Server(asyncio.Protocol):
 @pytest.fixture
 async def server(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Server]:
     """Each step takes 10 ms, so there is one in each loop iteration."""
-    monkeypatch.setattr(tls_transport, "monotonic", clock := itertools.count(0, 0.01).__next__)
-    yield (made := Server(clock))
+    monkeypatch.setattr(tls_transport, "monotonic", itertools.count(0, 0.01).__next__)
+    yield (made := Server())
     for client in made.clients:
         client.transport.abort()
         client.sock.close()
@@ -117,20 +116,6 @@ async def test_handshakes_take_turns(server: Server) -> None:
         await asyncio.sleep(0)
     assert sum(client.has_response() for client in flood) < 8
     await until(lambda: all(client.has_response() for client in flood))
-
-
-async def test_handshakes_keep_their_share_of_a_busy_loop(server: Server) -> None:
-    """With a fixed time in each iteration, new clients would give up while a node is overloaded."""
-    clients = [await server.connect() for _ in range(30)]
-    for client in clients:
-        client.shake_hands()
-    iterations = 0
-    while not all(client.has_response() for client in clients):
-        iterations += 1
-        for _ in range(10):  # Other work takes as long as ten steps.
-            server.clock()
-        await asyncio.sleep(0)
-    assert 5 <= iterations < 15
 
 
 async def test_waiting_for_a_turn_does_not_count_as_silence(server: Server) -> None:

@@ -44,7 +44,7 @@ class TimeShare:
     Args:
         iteration_s: the time in each loop iteration.
         keeps_up: when the time is used up, the next iteration has at least half of what the rest of the loop has
-            taken. Renewals depend on these steps, and on a slow or busy node, a fixed time would be too small a part.
+            taken. Renewals are among these steps, and on a slow machine, a fixed time would be too small a part.
         step_s_min: the least that a step counts for, if most of its work follows in other callbacks.
         rest: when the time is used up, all owners pause for this multiple of it.
         group: returns whose turns an owner uses. By default, all strangers count as one principal.

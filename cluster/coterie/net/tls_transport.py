@@ -23,7 +23,7 @@ CLOSE_S: Final = 1.0
 """Time limit for the client to confirm that a connection is closed."""
 
 ITERATION_S: Final = 0.005
-"""The least time in each loop iteration for the handshakes of a server, and again for its received records."""
+"""The time in each loop iteration for the handshakes of a server, and again for its received records."""
 
 HANDSHAKES_IN_ORDER_MAX: Final = 1_000
 """A longer queue takes seconds, and clients give up in it."""
@@ -63,7 +63,6 @@ class TlsServer:
             loop,
             monotonic,
             ITERATION_S,
-            keeps_up=True,
             group=lambda address: address,
             in_order_max=HANDSHAKES_IN_ORDER_MAX,
         )
