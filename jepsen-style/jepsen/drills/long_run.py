@@ -57,11 +57,18 @@ async def _batches_flood(drill: Drill) -> None:
 
 
 async def _node_is_cut_off(drill: Drill) -> None:
+    """Make n1 install a snapshot, on a slow machine too. Otherwise, the rounds would not be equal."""
     network = drill.bed.network
-    await network.silence(*network.between(["n1"], ["n2", "n3"]))
-    async with loads.flood(drill.site, "large-jobs"):
-        await asyncio.sleep(30)
-    await network.repair_all()
+    earlier = set(drill.bed.output("n1"))
+    for seconds in 30, 60, 120:
+        await network.silence(*network.between(["n1"], ["n2", "n3"]))
+        async with loads.flood(drill.site, "large-jobs"):
+            await asyncio.sleep(seconds)
+        await network.repair_all()
+        await drill.site.until_healthy()
+        if any("snapshot installed" in line for line in set(drill.bed.output("n1")) - earlier):
+            return
+    raise AssertionError("the flood was too slow to make n1 install a snapshot")
 
 
 async def _backup(drill: Drill) -> None:
