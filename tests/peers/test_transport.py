@@ -939,6 +939,22 @@ async def test_a_peer_without_its_certificate_is_refused(name: str | None) -> No
         assert not first.transport.connected
 
 
+@pytest.mark.both_loops
+async def test_a_close_in_the_tls_handshake_has_a_reason() -> None:
+    """A proxy does this while its node is down."""
+    with bound() as proxy:
+        proxy.listen()
+        proxy.setblocking(False)
+        tls = contexts(trustme.CA(), "n1")
+        node = Node("n1", bound(), {"n2": address(proxy)}, pace=PATIENT, **tls)
+        async with running(node):
+            connection, _ = await asyncio.get_running_loop().sock_accept(proxy)
+            with connection:
+                connection.shutdown(socket.SHUT_WR)
+                await until(lambda: node.transport.stats["n2"].last_error)
+            assert str(node.transport.stats["n2"].last_error).endswith(": it closed the connection")
+
+
 async def test_errors_that_take_turns_are_logged_once_each(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -590,7 +590,8 @@ class PeerTransport:
                 wire.given_up("this node is closing")
             raise
         except OSError as error:
-            wire.fail(f"{error}")
+            # The error has no text if the peer closes during the TLS handshake.
+            wire.fail(str(error) or "it closed the connection")
 
     def _established(self, wire: _Outbound) -> None:
         self._outbound[wire.peer] = wire
