@@ -463,3 +463,22 @@ async def test_the_message_about_an_unreachable_node_is_short() -> None:
         with pytest.raises(Definite) as caught:
             await client.open_session(ttl_ms=9_000)
     assert caught.value.detail.endswith(f"http://{host}:{port}: connection refused")
+
+
+async def test_a_close_in_the_tls_handshake_has_a_reason() -> None:
+    """A load balancer does this while all nodes are down."""
+
+    async def close(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write_eof()
+        await reader.read()
+        writer.close()
+        closed.set()
+
+    closed = asyncio.Event()
+    async with await asyncio.start_server(close, "127.0.0.1", 0) as balancer:
+        endpoint = f"https://127.0.0.1:{balancer.sockets[0].getsockname()[1]}"
+        async with AsyncClient(endpoint, policy=Policy(attempts_max=1)) as client:
+            with pytest.raises(Definite) as caught:
+                await client.open_session(ttl_ms=9_000)
+        await closed.wait()
+    assert caught.value.detail.endswith(f"{endpoint}: the connection was closed")

@@ -154,6 +154,8 @@ def _reason(error: Exception) -> str:
     if isinstance(error.os_error, resolver.NotResolved):
         return prefix + str(error.os_error)
     number = error.os_error.errno
+    if isinstance(error.os_error, ConnectionResetError) and not number:  # In the TLS handshake.
+        return prefix + "the connection was closed"
     reason = os.strerror(number) if number else error.os_error.strerror
     return prefix + (reason.lower() if reason else str(error))
 
