@@ -27,7 +27,8 @@ _NOISE: Final = {"memory": 0, "disk": 64, "descriptors": 10, "latency": 2}
 _MEMORY_RATIO_MAX: Final = 1.5
 """Memory of a node, divided by that of n2. Unlike `_GROWTH_MAX`, this limit does not rise with the leaks of earlier rounds.
 
-A node that has had two states needs about 1.3 without a leak: Python returns only those arenas that are completely free.
+A node that has had two states needs 1.3 to 1.7 without a leak: Python returns only those arenas that are completely free.
+`sys._debugmallocstats()` in the node shows how much of them is in use.
 """
 
 
