@@ -1,15 +1,15 @@
 """The version of Coterie, and that of its formats."""
 
-__version__ = "0.5.0"
+__version__ = "0.6.0.dev0"
 
-FORMAT = 15
+FORMAT = 16
 """The version of data folders, backups and the peer protocol. A node refuses all others.
 
 Raising it is a break without a rolling upgrade. From the first published release on, changes get a feature level
 instead (`api/schema/levels.py`).
 """
 
-FORMAT_OF_0_4 = 11
+FORMAT_OF_0_5 = 15
 """The one earlier format whose backups can be restored; see `node/old_backups.py`."""
 
 LAST_COMMITS = {
@@ -26,6 +26,7 @@ LAST_COMMITS = {
     12: "c5a19069",
     13: "231e0420",
     14: "5bc25bdc",
+    15: "9498a1b8",
 }
 """For earlier formats, the last commit that reads them."""
 

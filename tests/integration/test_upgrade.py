@@ -16,7 +16,7 @@ import pytest
 from coterie.api.indirect import Undo
 from coterie.api.locks import ReleaseLock
 from coterie.api.schema.levels import LEVEL
-from coterie.version import FORMAT, FORMAT_OF_0_4, LAST_COMMITS, __version__
+from coterie.version import FORMAT, FORMAT_OF_0_5, LAST_COMMITS, __version__
 from coterie.wire import commands
 from jepsen.progress import until
 from jepsen.versions import DAMAGED, LATER, OTHER_STEPS, copy_with
@@ -159,7 +159,7 @@ async def test_a_version_with_another_rule_does_not_start(tmp_path: Path, end: i
 
 async def test_an_earlier_format_is_refused_and_left_untouched(tmp_path: Path) -> None:
     """Each command that reads a folder or a backup names the last commit that can read it."""
-    earlier = FORMAT_OF_0_4 - 1
+    earlier = FORMAT_OF_0_5 - 1
     change = ("version.py", f"FORMAT = {FORMAT}", f"FORMAT = {earlier}")
     folder, backup = tmp_path / "cluster", str(tmp_path / "old.backup")
 

@@ -32,7 +32,7 @@ from coterie.config.values import Address
 from coterie.errors import CoterieError
 from coterie.launcher import processes
 from coterie.storage.identity import OtherFormat, check_format
-from coterie.version import FORMAT_OF_0_4, describe_format
+from coterie.version import FORMAT_OF_0_5, describe_format
 
 HOST = "127.0.0.1"
 PROBE = Policy(attempt_ms=1_000, connect_ms=500)
@@ -397,10 +397,10 @@ class LocalCluster:
             folders = sorted(str(file.parent) for file in self.folder.glob("n*/identity"))
             remove = f"rm -r {shlex.join(folders)}"
             advice = f"to start again without its data, run: {remove}"
-            if error.found == FORMAT_OF_0_4:
+            if error.found == FORMAT_OF_0_5:
                 serve = f"coterie serve --config {shlex.quote(str(self.folder))}/NODE.toml"
                 advice += (
-                    "\nTo keep the data, first start version 0.4.0, and run: coterie backup old.backup"
+                    "\nTo keep the data, first start version 0.5.0, and run: coterie backup old.backup"
                     f"\nThen stop it, remove these folders, and start each node of this version: {serve}"
                     "\nThen run: coterie init --from-backup old.backup"
                 )

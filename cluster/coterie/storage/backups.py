@@ -28,7 +28,7 @@ from coterie.storage.snapshots import (
     reap,
     write_snapshot,
 )
-from coterie.version import FORMAT, FORMAT_OF_0_4
+from coterie.version import FORMAT, FORMAT_OF_0_5
 from coterie.wire.frames import SnapshotHead
 
 PIECE_BYTES: Final = 1 << 20
@@ -216,7 +216,7 @@ class BackupReader:
 
     def __init__(self, name: str, advice: str = "; use another backup") -> None:
         self._name, self._advice = name, advice
-        self._reader = SnapshotReader(name, FORMAT_OF_0_4)
+        self._reader = SnapshotReader(name, FORMAT_OF_0_5)
         self.info: BackupInfo | None = None
 
     @property

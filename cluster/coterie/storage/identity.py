@@ -20,7 +20,7 @@ import msgspec
 from coterie.storage import copies
 from coterie.storage.disk import Disk
 from coterie.storage.snapshots import remove_unfinished
-from coterie.version import FORMAT, FORMAT_OF_0_4, describe_format
+from coterie.version import FORMAT, FORMAT_OF_0_5, describe_format
 from coterie.wire.frames import Acknowledged, Position
 
 _STARTS_MAX = 100
@@ -40,9 +40,9 @@ class OtherFormat(IdentityMismatch):
     def __init__(self, found: int) -> None:
         self.found = found
         self.advice = "run that version, or found a new cluster with empty folders"
-        if found == FORMAT_OF_0_4:
+        if found == FORMAT_OF_0_5:
             self.advice = (
-                "to keep the data, start version 0.4.0 and run coterie backup FILE; then start this "
+                "to keep the data, start version 0.5.0 and run coterie backup FILE; then start this "
                 "version with empty folders, and run coterie init --from-backup FILE"
             )
         super().__init__(

@@ -59,7 +59,7 @@ class AccessToken(Record):
 
     Attributes:
         removed_ms: cluster time at which it is removed. By wall time, a wrong clock could remove valid tokens.
-        ttl_ms: its whole lifetime. A backup of 0.4.0 does not have it, so the default is long.
+        ttl_ms: its whole lifetime.
     """
 
     id: str
@@ -67,8 +67,8 @@ class AccessToken(Record):
     principal: str
     roles: tuple[str, ...]
     expires_ms: int | None
-    removed_ms: int | None = None
-    ttl_ms: int = limits.WALL_MS_MAX
+    removed_ms: int | None
+    ttl_ms: int
 
     def is_near_expiry(self, wall_ms: int) -> bool:
         """Return whether it expires soon, or has expired recently."""
@@ -244,14 +244,17 @@ class Access(Primitive):
             return QueueFull("roles of a principal", ROLES_PER_PRINCIPAL_MAX)
         ends_ms = min(self._core.wall_ms + command.ttl_ms, limits.WALL_MS_MAX)
         expires_ms = ends_ms if command.ttl_ms else None
-        self._store(
+        kept_ms = ends_ms - self._core.wall_ms + limits.EXPIRED_TOKEN_MS
+        removed_ms = self._core.now_ms + kept_ms if command.ttl_ms else None
+        self.tokens.set(
             AccessToken(
                 id,
                 command.digest,
                 command.principal,
                 command.roles,
                 expires_ms,
-                ttl_ms=command.ttl_ms,
+                removed_ms,
+                command.ttl_ms,
             )
         )
         self.revision += 1
@@ -281,13 +284,6 @@ class Access(Primitive):
         self.revision += 1
         return True
 
-    def _store(self, token: AccessToken) -> None:
-        """Store a token. New ones, and those in a backup of 0.4.0, have no `removed_ms` yet."""
-        if token.expires_ms is not None and token.removed_ms is None:
-            left_ms = max(0, token.expires_ms - self._core.wall_ms) + limits.EXPIRED_TOKEN_MS
-            token = msgspec.structs.replace(token, removed_ms=self._core.now_ms + left_ms)
-        self.tokens.set(token)
-
     # Snapshots.
 
     def _dump_roles(self) -> WeightedRows:
@@ -305,7 +301,7 @@ class Access(Primitive):
 
     def _load_tokens(self, records: Iterable[AccessToken], restoring: Restoring) -> None:
         for record in records:
-            self._store(record)
+            self.tokens.set(record)
 
     def _dump_last_roles(self) -> WeightedRows:
         for principal, roles in self._core.accounts.ceilings.last_roles.items():

@@ -68,7 +68,6 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
         started_ms: wall time of the last reservation; 0 without one.
         deaths: its deaths beside other jobs or as a suspect, since a worker last reported an outcome.
         waits_for_run: it was retried by hand, and is delayed until its schedule has no other run.
-        never_blocks: it does not block its group while it is failed. Only a backup of 0.4.0 has such jobs.
     """
 
     attempts: int = 0
@@ -84,7 +83,6 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     started_ms: int = 0
     deaths: int = 0
     waits_for_run: bool = False
-    never_blocks: bool = False
 
     @property
     def counted_failures(self) -> int:
@@ -223,7 +221,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
         past = self.history
         if past is None or not past.attempts or past.waits_for_run:
             return False
-        return self.state != FAILED or (self.schedule is None and not past.never_blocks)
+        return self.state != FAILED or self.schedule is None
 
     @property
     def is_suspect(self) -> bool:
