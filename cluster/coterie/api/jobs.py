@@ -11,7 +11,7 @@ from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias, get_args
 
 import msgspec
 from msgspec import Meta
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from coterie.api import limits
 from coterie.api.failures import AttemptError, Failure, LastError
@@ -181,6 +181,16 @@ class Rate(Value, frozen=True):
 
     limit: RateLimit
     per_ms: HoldMs
+
+
+class TubeSettings(Value, frozen=True):
+    """The settings of a tube, as it stores them. `SetTube`, `TubeSet` and `TubeView` have fields with the same names."""
+
+    group_limit: GroupLimit | None = None
+    rate: Rate | None = None
+    keep_ms: JobLengthMs = 0
+    retry: Retry | None = None
+    failed_blocks_group: bool = True
 
 
 class PutJob(Command, frozen=True, tag=80):
@@ -435,6 +445,13 @@ class SetTube(Command, frozen=True, tag=95):
     named: Named = ALL
     retry: Retry | None = None
     failed_blocks_group: bool = True
+
+    def applied_to(self, current: TubeSettings | None) -> TubeSettings:
+        """Return the new settings of a tube. A field that `TubeSettings` lacks is a TypeError, and is not lost."""
+        values = asdict(self.settings.merge(self, self.named, current))
+        del values["tube"], values["named"]
+        new = TubeSettings(**values)
+        return replace(new, retry=None) if new.retry == Retry() else new
 
 
 class RetryJobs(Command, frozen=True, tag=96):

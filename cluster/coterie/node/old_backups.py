@@ -39,5 +39,10 @@ class _Jobs:
 
     def convert_record(self, kind: str, record: Fields) -> None:
         """Convert a record if it belongs to jobs."""
+        if kind == "tubes":
+            group_limit, rate, keep_ms, turn, starts, throttled_ms = record[8:14]
+            retry, served, failed_blocks_group, *rest = record[14:]
+            settings = [group_limit, rate, keep_ms, retry, failed_blocks_group]
+            record[8:] = settings, turn, starts, throttled_ms, served, *rest
         if kind in {"jobs", "finished jobs"} and (history := record[13 if kind == "jobs" else 11]):
             del history[13:]  # never_blocks

@@ -348,7 +348,8 @@ def _group_limit_exceeded() -> Off:
 
     def generous(self: Groups, tube: Tube, *others: Any) -> Any:
         tube = copy(tube)
-        tube.group_limit = tube.group_limit and tube.group_limit + 1
+        limit = tube.settings.group_limit
+        tube.settings = replace(tube.settings, group_limit=limit and limit + 1)
         return first(self, tube, *others)
 
     return replaced(Groups, first=generous)

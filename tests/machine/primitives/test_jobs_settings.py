@@ -21,6 +21,7 @@ from coterie.api.jobs import (
     ReleaseJob,
     Reserved,
     ReserveJobs,
+    Retry,
     RetryJobs,
     SetTube,
 )
@@ -200,3 +201,14 @@ class TestSchedules:
         assert isinstance(batched, Batched)
         assert batched.outcomes[1] == JobPut(1, "mail", "ready")
         assert (drive.task().fired, drive.task().skipped) == (0, 1)
+
+
+def test_each_setting_keeps_an_empty_tube() -> None:
+    """A new setting was lost there, because the tube had its own list of settings."""
+    examples = {"rate": Rate(1, 1_000), "retry": Retry(3), "failed_blocks_group": False}
+    for name in {*SetTube.__struct_fields__} - {"tube", "named"}:
+        drive, value = Drive(), examples.get(name, 1)
+        assert getattr(drive.one(SetTube("mail", **{name: value})), name) == value
+        assert getattr(reloaded(drive.machine).jobs.views.tube("mail", 0), name) == value
+        drive.one(SetTube("mail"))
+        assert not drive.machine.jobs.views.names

@@ -195,7 +195,9 @@ def _administers(machine: Machine, command: Command) -> bool:
         return timing is not None and timing.paused
     if type(command) is ReserveJob:
         job = machine.jobs.store.jobs.get(command.job)
-        return job is not None and bool(job.tube.pause or job.tube.group_limit or job.tube.rate)
+        return job is not None and bool(
+            job.tube.pause or job.tube.settings.group_limit or job.tube.settings.rate
+        )
     return False
 
 

@@ -82,7 +82,7 @@ def _setting(job: Job, name: str) -> int:
     """Return a member of `Retry`: that of the job, or else of its tube, or else the default."""
     value = getattr(job.retry, name, None)
     if value is None:
-        value = getattr(job.tube.retry, name, None)
+        value = getattr(job.tube.settings.retry, name, None)
     return int(getattr(DEFAULT_RETRY, name) if value is None else value)
 
 

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import get_args
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
 from coterie.api import limits
 from coterie.api.failures import SESSION_EXPIRED
@@ -60,7 +60,6 @@ from coterie.api.jobs import (
     ReserveJob,
     ReserveJobs,
     RetriedState,
-    Retry,
     RetryJobs,
     ReturnJob,
     ScheduledBy,
@@ -89,6 +88,7 @@ from coterie.machine.primitives.jobs.tubes import (
     FAILED,
     GROUPS_BYTES,
     KIND,
+    NO_SETTINGS,
     RATE_BYTES,
     READY,
     TIMED,
@@ -184,7 +184,7 @@ class Jobs(WallTimePrimitive):
             core.now_ms,
             core.principal,
             group=command.group,
-            keep_ms=tube.keep_ms if command.keep_ms is None else command.keep_ms,
+            keep_ms=tube.settings.keep_ms if command.keep_ms is None else command.keep_ms,
             name=command.name,
             retry=command.retry,
             schedule=schedule,
@@ -455,26 +455,17 @@ class Jobs(WallTimePrimitive):
         core, name = self._core, command.tube
         tube = self.store.tubes.get(name)
         keeps_limit = command.rate and command.settings.keeps(command.named, "rate.limit")
-        if keeps_limit and (tube is None or not tube.rate):
+        if keeps_limit and (tube is None or not tube.settings.rate):
             return InvalidSetting("rate.limit", "new_rate", ("tube", name))
-        command = command.settings.merge(command, command.named, tube)
-        if command.retry == Retry():
-            command = replace(command, retry=None)
-        if name in self.store.tubes or command != SetTube(name, named=command.named):
+        settings = command.applied_to(None if tube is None else tube.settings)
+        if tube is not None or settings != NO_SETTINGS:
             if (refusal := self._refuse_tube(name)) is not None:
                 return refusal
-            if command.rate is not None and (refusal := self._refuse_rate(name)) is not None:
+            if settings.rate is not None and (refusal := self._refuse_rate(name)) is not None:
                 return refusal
-            self.store.configure(self.store.tube(name, core.principal), command)
+            self.store.configure(self.store.tube(name, core.principal), settings)
             core.events.append(Event("configured", KIND, name))
-        return TubeSet(
-            name,
-            command.group_limit,
-            command.rate,
-            command.keep_ms,
-            command.retry,
-            command.failed_blocks_group,
-        )
+        return TubeSet(name, **asdict(settings))
 
     # Interface of a primitive.
 
@@ -645,7 +636,7 @@ class Jobs(WallTimePrimitive):
         """Return the refusal if a principal has no memory for the first rate of its own tube."""
         core, tube = self._core, self.store.tubes.get(name)
         if core.limited is None or (
-            tube is not None and (tube.rate is not None or tube.principal != core.limited)
+            tube is not None and (tube.settings.rate is not None or tube.principal != core.limited)
         ):
             return None
         return core.accounts.refusal_to_add(core.limited, "tubes", RATE_BYTES, core.accounts.pool)

@@ -14,8 +14,9 @@ from coterie.machine.primitives.jobs.tubes import RateTimer, Tube
 
 def count(core: Core, tube: Tube) -> None:
     """Count a reservation in a tube that has a rate."""
-    assert tube.rate is not None
-    now_ms, per_ms, steps = core.now_ms, tube.rate.per_ms, limits.RATE_STEPS
+    rate = tube.settings.rate
+    assert rate is not None
+    now_ms, per_ms, steps = core.now_ms, rate.per_ms, limits.RATE_STEPS
     starts = [start for start in tube.starts if start[0] + per_ms > now_ms]
     number = 1
     # After a change of the period, there may be more steps.
@@ -32,9 +33,9 @@ def throttle(core: Core, tube: Tube) -> None:
     if tube.throttle is not None:
         core.deadlines.disarm(tube.throttle)
         tube.throttle = None
-    if tube.rate is None:
+    if (rate := tube.settings.rate) is None:
         return
-    left, per_ms = tube.rate.limit, tube.rate.per_ms
+    left, per_ms = rate.limit, rate.per_ms
     for at_ms, number in reversed(tube.starts):
         left -= number
         if left <= 0:

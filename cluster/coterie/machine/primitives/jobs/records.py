@@ -14,7 +14,7 @@ from typing import Annotated
 from msgspec import Meta
 from msgspec.structs import asdict, astuple
 
-from coterie.api.jobs import GroupLimit, Rate, Retry, ScheduledBy
+from coterie.api.jobs import Retry, ScheduledBy, TubeSettings
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.jobs import compat, rates
@@ -54,18 +54,14 @@ class _TubeRecord(Record):
     pauses: int
     paused_for_ms: int | None
     resumes_ms: int | None
-    principal: str = ""
-    group_limit: GroupLimit | None = None
-    rate: Rate | None = None
-    keep_ms: int = 0
-    turn: int = 0
-    starts: tuple[tuple[int, int], ...] = ()
-    throttled_ms: int | None = None
-    retry: Retry | None = None
-    served: int = 0
-    failed_blocks_group: bool = True
-    yields_until_ms: int = 0
-    health: int = 1
+    principal: str
+    settings: TubeSettings
+    turn: int
+    starts: tuple[tuple[int, int], ...]
+    throttled_ms: int | None
+    served: int
+    yields_until_ms: int
+    health: int
 
 
 class _GroupRecord(Record):

@@ -13,7 +13,7 @@ from sortedcontainers import SortedDict, SortedList
 
 from coterie.api import limits
 from coterie.api.failures import TIME_TO_RUN_EXCEEDED, Failure, LastError
-from coterie.api.jobs import STATES, PutJob, ReleaseJob, SetTube
+from coterie.api.jobs import STATES, PutJob, ReleaseJob, TubeSettings
 from coterie.api.jobs import Reservation as ReservedJob
 from coterie.api.tasks import LastRun
 from coterie.machine.kernel.accounts import OBJECT_BYTES
@@ -150,13 +150,11 @@ class JobStore:
         self._wake(tube)
         self.remove_if_unused(tube)
 
-    def configure(self, tube: Tube, settings: SetTube) -> None:
+    def configure(self, tube: Tube, settings: TubeSettings) -> None:
         """Replace the settings of a tube. Recent reservations count for a new rate too."""
         with self.core.accounts.changing(tube):
-            tube.group_limit, tube.rate = settings.group_limit, settings.rate
-        tube.keep_ms, tube.retry = settings.keep_ms, settings.retry
-        tube.failed_blocks_group = settings.failed_blocks_group
-        if tube.rate is None:
+            tube.settings = settings
+        if settings.rate is None:
             tube.starts = ()
         rates.throttle(self.core, tube)
         self._wake(tube)
@@ -500,7 +498,7 @@ class JobStore:
             self.groups_of(tube)[job.group].turn = token
         elif tube.groups is not None:
             tube.turn = token
-        if tube.rate is not None:
+        if tube.settings.rate is not None:
             rates.count(core, tube)
         session_id = None if session is None else session.id
         reservation = Reservation(

@@ -18,7 +18,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from coterie.api.failures import LastError
-from coterie.api.jobs import STATES, PutJob, Rate, Retry, ScheduledBy
+from coterie.api.jobs import STATES, PutJob, Retry, ScheduledBy, TubeSettings
 from coterie.machine.kernel.budget import Budget
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
@@ -31,6 +31,8 @@ TIMED = (DELAYED, RETRYING)
 """The states in which a job waits for its due time."""
 
 KIND = "tube"
+
+NO_SETTINGS = TubeSettings()
 
 GROUPS_BYTES = 2_500
 """Memory of the indexes that a tube has while any of its jobs has a group."""
@@ -381,9 +383,9 @@ class Groups:
         """Return the first job that the settings of the tube allow, after the turn of its group."""
         if budget is not None:
             budget.spend(1 + len(self._offers) // 2)
-        least, most = 2, tube.group_limit
+        least, most = 2, tube.settings.group_limit
         if most == 1:
-            least = 1 if tube.failed_blocks_group else _AFTER_FAILED
+            least = 1 if tube.settings.failed_blocks_group else _AFTER_FAILED
         allowed = (
             offers[0]
             for (limit, is_suspect), offers in self._offers.items()
@@ -427,7 +429,9 @@ class Groups:
         if limit > 1:
             return None
         started = self._first_of(self._started, job.group)
-        if job.tube.failed_blocks_group and (failed := self._failed_before(started, job.group)):
+        if job.tube.settings.failed_blocks_group and (
+            failed := self._failed_before(started, job.group)
+        ):
             return failed
         return None if started is None or started.state == READY else started
 
@@ -543,7 +547,6 @@ class Tube:
         suspects: number of ready jobs that are suspects.
         job_bytes, job_error_bytes: the counted memory of its jobs, and of the texts of their errors.
         health: its recent failures.
-        group_limit, rate, keep_ms, retry, failed_blocks_group: its settings.
         groups: None if no job has a group.
         turn: the turn of the jobs without a group, which take turns with the groups; see `Group`.
         served: token of its last reservation, or the last token before its creation. Among the tubes of
@@ -571,16 +574,12 @@ class Tube:
     keepers: dict[str, int] | None = None
     due: DelayTimer | None = None
     pause: PauseTimer | None = None
-    group_limit: int | None = None
-    rate: Rate | None = None
-    keep_ms: int = 0
+    settings: TubeSettings = NO_SETTINGS
     groups: Groups | None = None
     turn: int = 0
     starts: tuple[tuple[int, int], ...] = ()
     throttle: RateTimer | None = None
-    retry: Retry | None = None
     served: int = 0
-    failed_blocks_group: bool = True
     yields_until_ms: int = 0
     health: Health = field(default_factory=Health)
     queues: tuple[JobQueue, ...] = field(init=False)
@@ -595,7 +594,7 @@ class Tube:
         size = text_bytes(self.name)
         if self.groups is not None:
             size += GROUPS_BYTES
-        return size if self.rate is None else size + RATE_BYTES
+        return size if self.settings.rate is None else size + RATE_BYTES
 
     def next_job(self, budget: Budget | None = None, *, with_suspects: bool) -> Job | None:
         """Return the job that can be reserved now."""
@@ -624,14 +623,7 @@ class Tube:
         """Whether the tube must be kept."""
         if self.waiters or self.pause is not None or self.keepers is not None:
             return True
-        settings = (
-            self.group_limit,
-            self.rate,
-            self.keep_ms,
-            self.retry,
-            not self.failed_blocks_group,
-        )
-        return any(map(len, self.queues)) or any(settings)
+        return any(map(len, self.queues)) or self.settings != NO_SETTINGS
 
     def job_of(self, key: str) -> int | None:
         """Return the id of the job with this key."""

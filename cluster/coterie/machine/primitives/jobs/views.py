@@ -9,6 +9,7 @@ from operator import attrgetter
 from typing import Any
 
 from msgspec import UNSET
+from msgspec.structs import asdict
 
 from coterie.api.failures import MESSAGES, SHORTENED, LastError, with_message
 from coterie.api.jobs import (
@@ -163,11 +164,7 @@ class JobViews:
             failing=tube.health.is_failing,
             suspects=tube.suspects,
             oldest_ready_ms=tube.ready_for_ms(now_ms),
-            group_limit=tube.group_limit,
-            rate=tube.rate,
-            keep_ms=tube.keep_ms,
-            retry=tube.retry,
-            failed_blocks_group=tube.failed_blocks_group,
+            **asdict(tube.settings),
             principal=tube.principal or UNSET,
             groups=0 if tube.groups is None else len(tube.groups.by_name),
             throttled_for_ms=0
@@ -221,7 +218,7 @@ def _view(job: Job, now_ms: int) -> JobView:
         left_ms = reservation.deadline_ms - now_ms
     elif job.state in TIMED:
         left_ms = job.rank - now_ms
-    groups, limit, blocker = job.tube.groups, job.tube.group_limit, None
+    groups, limit, blocker = job.tube.groups, job.tube.settings.group_limit, None
     if job.state == READY and job.group is not None and groups is not None and limit:
         blocker = groups.blocker_of(job, limit)
     return JobView(
