@@ -292,6 +292,8 @@ class Driver:
                 "body": job.body,
                 "name": job.name,
                 "max_failures": job.max_failures,
+                "created_at_ms": round(job.created_at.timestamp() * 1_000),
+                "due_at_ms": round(job.due_at.timestamp() * 1_000),
             }
 
         worker = self.client.worker(

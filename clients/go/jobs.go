@@ -31,6 +31,9 @@ type Job struct {
 	MaxFailures int64
 	// Group is the group of the job, or empty.
 	Group string
+	// CreatedAt is when the job was put. DueAt is its date, the time of its schedule, or the end of its
+	// first delay. A retry changes neither.
+	CreatedAt, DueAt time.Time
 	// Result is set by the handler: text, bytes, or a value that encoding/json can encode, of at most
 	// 16 KiB. It is stored if the job is kept; see [api.PutJob] and [api.GetJob]. If it cannot be
 	// stored, this is logged, and the job is done without it.
@@ -148,7 +151,8 @@ func (w *worker) process(ctx context.Context, r api.Reservation, sent time.Time)
 	if first, err := c.renewBeforeUse(ctx, first, first.interval(), touch); err == nil {
 		l := c.startLease(context.Background(), name, first, touch)
 		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Name: r.Name, Body: r.Body, Token: r.Token,
-			Attempt: r.Attempt, Failures: r.Failures, MaxFailures: r.MaxFailures, Group: r.Group}
+			Attempt: r.Attempt, Failures: r.Failures, MaxFailures: r.MaxFailures, Group: r.Group,
+			CreatedAt: time.UnixMilli(r.CreatedAtMs), DueAt: time.UnixMilli(r.DueAtMs)}
 		outcome = w.attempt(ctx, name, &job.held, false, func(ctx context.Context) error { return w.handle(ctx, job) })
 		l.cancel(ErrReleased)
 		if outcome == nil {

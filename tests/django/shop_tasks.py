@@ -47,6 +47,11 @@ def own_id(context: Any) -> str:
     return str(context.task_result.id)
 
 
+@tasks.task(takes_context=True)
+def times(context: Any) -> list[str]:
+    return [context.created_at.isoformat(), context.due_at.isoformat()]
+
+
 @tasks.task
 def value(kind: str) -> object:
     return {

@@ -6,7 +6,7 @@ import json
 import re
 import sys
 from collections.abc import Iterator
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -47,6 +47,17 @@ def test_a_task_and_its_result(shop: Any, make: Any, coterie: VirtualCluster) ->
     assert finished(backend, shop.double.enqueue(4)).return_value == 8
     result = finished(backend, shop.own_id.enqueue())
     assert result.return_value == result.id
+
+
+def test_a_task_sees_when_it_was_put_and_for_when(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    backend, due_at = make(), datetime(2020, 2, 2, tzinfo=UTC)
+    result = shop.times.using(run_after=due_at).enqueue()
+    job = coterie.client().tube("shop/default").job(key=key_of(result))
+    coterie.advance("1h")
+    created_at, seen_due_at = map(datetime.fromisoformat, finished(backend, result).return_value)
+    assert (round(created_at.timestamp() * 1_000), seen_due_at) == (job.created_at_ms, due_at)
 
 
 def test_arguments_must_be_json(shop: Any, make: Any) -> None:

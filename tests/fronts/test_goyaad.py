@@ -346,7 +346,7 @@ async def test_inspect_finds_a_job_that_becomes_ready_meanwhile(
 async def test_inspect_returns_several_pages(place: Place) -> None:
     client = await place.client()
     for number in range(600):
-        await place.node_client.execute(PutJob("default", b"x", key=f"j{number}", by_due=True))
+        await place.node_client.execute(PutJob("default", b"x", key=f"j{number}"))
     found = await client.inspect(2**62)
     assert [job["ID"] for job in found] == [f"j{number}" for number in range(600)]
 

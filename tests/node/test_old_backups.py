@@ -29,6 +29,8 @@ HOUR = 3_600_000
 DAY = 24 * HOUR
 START_MS = 1_798_891_200_000
 """The wall time at which the old cluster started: 2027-01-02T12:00:00Z."""
+PUT_MS = START_MS + 133_000
+"""When most jobs were put."""
 
 
 @pytest.fixture
@@ -88,7 +90,39 @@ def test_a_repeated_request_gets_its_stored_outcome(drive: Drive) -> None:
     jobs = jobs_by_body(drive)
     assert drive.one(PutJob("mail", b""), key="put", fingerprint=b"f").job == jobs[b"ready"].job
     [again] = drive.one(ReserveJobs(("one",)), key="reserved", fingerprint=b"f").jobs
-    assert again.body == b"reserved without a session"
+    assert (again.body, again.due_at_ms) == (b"reserved without a session", PUT_MS)
+
+
+def test_jobs_have_their_times_and_keep_their_order(drive: Drive) -> None:
+    jobs, views = jobs_by_body(drive), drive.machine.jobs.views
+    for body, due_at_ms in {
+        b"ready": PUT_MS,
+        b"delayed": PUT_MS + HOUR,
+        b"dated": START_MS + DAY,
+        b"retrying": PUT_MS,
+        b"cancelled": PUT_MS + HOUR,
+        b"goyaad overdue": PUT_MS - HOUR,
+    }.items():
+        assert (jobs[body].created_at_ms, jobs[body].due_at_ms) == (PUT_MS, due_at_ms)
+    [buffered] = (job for job in views.in_state("runs", "ready") if job.body == b"buffered")
+    assert buffered.due_at_ms == START_MS + 60_000
+    # The clock of the new cluster is behind.
+    drive.wall_ms -= DAY
+    drive.one(PutJob("beans", b"new", priority=1024))
+    bodies = {
+        tube: [job.body.decode().split(" ", 1)[-1] for job in views.in_state(tube, "ready")]
+        for tube in ("default", "beans")
+    }
+    assert bodies["default"][:4] == ["overdue", "after 2 s", "after 4 s", "after 6 s"]
+    assert bodies["beans"] == ["after 6 s", "after 0 s", "after 4 s", "new"]
+    drive.wall_ms += DAY
+    drive.one(PutJob("mail", b"new", at_ms=START_MS - HOUR))
+    drive.at(drive.machine.now_ms + 2 * DAY)
+    assert [job.body for job in views.in_state("mail", "ready")][-4:-1] == [
+        b"delayed",
+        b"new",
+        b"dated",
+    ]
 
 
 def test_tasks(drive: Drive) -> None:

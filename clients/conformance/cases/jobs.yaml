@@ -99,6 +99,14 @@
     - {do: work, tube: $name, concurrency: 1}
     - {event: started, expect: {name: resize, max_failures: 7}}
 
+- name: job-has-its-times
+  rule: J4
+  steps:
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: x, at: "2020-02-02T00:00:00.123Z"}, as: put}
+    - {cluster: GET /v1/jobs/$put.job, as: view}
+    - {do: work, tube: $name, concurrency: 1}
+    - {event: started, expect: {created_at_ms: $view.created_at_ms, due_at_ms: 1580601600123}}
+
 - name: tube-chooses-the-backoff
   rule: J4
   steps:

@@ -168,6 +168,8 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         body: job.body,
         name: job.name,
         max_failures: job.maxFailures,
+        created_at_ms: job.createdAt.getTime(),
+        due_at_ms: job.dueAt.getTime(),
       });
       return start(
         id,

@@ -209,7 +209,7 @@ class PutJob(Command, frozen=True, tag=80):
 
     adds: ClassVar[str] = "jobs"
     disk_share_max: ClassVar[float] = DATA_DISK_SHARE
-    internal: ClassVar[tuple[str, ...]] = ("by_due", "overdue_ms", "is_id", "counts_downtime")
+    internal: ClassVar[tuple[str, ...]] = ("in_put_order", "overdue_ms", "is_id", "counts_downtime")
 
     tube: Name
     body: JobBody
@@ -218,9 +218,9 @@ class PutJob(Command, frozen=True, tag=80):
     delay_ms: JobLengthMs = 0
     ttr_ms: JobLengthMs = 60_000
     key: JobKey | None = None
-    # For clients of goyaad, which orders jobs of the same priority by the time at which they became
-    # ready, `overdue_ms` ago. `is_id`: the key must not be the id of another job without a key.
-    by_due: bool = False
+    # For clients of beanstalkd: the job has the place of one without a delay.
+    in_put_order: bool = False
+    # For clients of goyaad: the job was due this long ago; and its key must not be the id of a job without a key.
     overdue_ms: JobLengthMs = 0
     is_id: bool = False
     at_ms: WallMs | None = None
@@ -585,7 +585,7 @@ class ReleaseJobBody(Body, frozen=True):
     """Return the job to its tube, ready immediately, after a `delay`, or `at` a time.
 
     The attempt counts as failed only if there is an `error`. Then the job is given up if too many have
-    failed.
+    failed. From its fourth release without a delay or an error on, the job is delayed for a second.
     """
 
     token: Token
@@ -640,7 +640,8 @@ class Reservation(Value, frozen=True):
     `attempt` counts the reservations of the job, including this one. `failures`: its failed
     attempts that count towards `max_failures`. `keep_ms`: how long the job
     stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires.
-    The job is given up after `max_failures` failures; 0: no limit.
+    The job is given up after `max_failures` failures; 0: no limit. `created_at_ms`: when it was put. `due_at_ms`: its
+    date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
     """
 
     job: JobId
@@ -657,6 +658,8 @@ class Reservation(Value, frozen=True):
     keep_ms: Ms = 0
     name: str | None = None
     max_failures: int = 0
+    created_at_ms: int = 0
+    due_at_ms: int = 0
 
 
 class Reserved(Outcome, frozen=True, tag=81):
@@ -887,11 +890,12 @@ class JobView(msgspec.Struct, frozen=True):
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
     `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
     since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`: its workers keep
-    dying, so it waits for a worker that has no other suspect.
+    dying, so it waits for a worker that has no other suspect. `created_at_ms`: when it was put. `due_at_ms`: its
+    date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
     """
 
     # The token finishes the job, so only its worker gets it.
-    internal: ClassVar[tuple[str, ...]] = ("token", "due_in_ms", "entry", "buries")
+    internal: ClassVar[tuple[str, ...]] = ("token", "entry", "buries")
 
     job: JobId
     tube: str
@@ -900,6 +904,8 @@ class JobView(msgspec.Struct, frozen=True):
     is_text: bool | None
     key: str | None
     priority: int
+    created_at_ms: int
+    due_at_ms: int
     age_ms: Ms
     delay_ms: Ms
     ttr_ms: Ms
@@ -915,8 +921,6 @@ class JobView(msgspec.Struct, frozen=True):
     token: Token | None
     session: str | None
     reserved_for_ms: Ms | None
-    # For clients of goyaad: time until the job is due, negative if overdue.
-    due_in_ms: int | None
     # Position among the jobs of the tube in this state; the next page starts after it.
     entry: int
     worker: str | None = None

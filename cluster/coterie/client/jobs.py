@@ -17,6 +17,7 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from datetime import datetime
 from functools import cache, partial
 from itertools import repeat
 from typing import Any, ClassVar, Self, TypeVar, cast
@@ -24,7 +25,7 @@ from typing import Any, ClassVar, Self, TypeVar, cast
 import msgspec
 
 from coterie.api.schema.converting import convert
-from coterie.api.schema.durations import Length, delay_ms_of, ms_of, wait_ms_of
+from coterie.api.schema.durations import Length, datetime_of, delay_ms_of, ms_of, wait_ms_of
 from coterie.api.schema.operations import PAGE_MAX
 from coterie.api.schema.settings import KEEP
 from coterie.client.leases.held import Attempt
@@ -551,6 +552,7 @@ class AsyncJob(Attempt):
         self._deletes = deletes
         self._body_texts = body_texts
         self._token = reserved.token
+        self._times_ms = reserved.created_at_ms, reserved.due_at_ms
         self.id: int = reserved.job
         self.tube: str = reserved.tube
         self.key: str | None = reserved.key
@@ -582,6 +584,16 @@ class AsyncJob(Attempt):
 
     def __str__(self) -> str:
         return f"job {self.id} of {self.tube}"
+
+    @property
+    def created_at(self) -> datetime:
+        """When the job was put, in UTC."""
+        return datetime_of(self._times_ms[0])
+
+    @property
+    def due_at(self) -> datetime:
+        """The date of the job, the time of its schedule, or the end of its first delay, in UTC. A retry does not change it."""
+        return datetime_of(self._times_ms[1])
 
     @property
     def raw_body(self) -> bytes:
@@ -649,7 +661,8 @@ class AsyncJob(Attempt):
         """Release the job for another attempt, and return its state. After too many failures, it is given up.
 
         Args:
-            delay: time until the job is ready again; by default, the backoff after an error, else 0.
+            delay: time until the job is ready again; by default, the backoff after an error, else 0. From the
+                fourth release without a delay or an error on, it is a second.
             at: the time when the job is ready again, instead of `delay`.
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.

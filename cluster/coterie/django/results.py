@@ -9,7 +9,7 @@ import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any
 
 import msgspec
@@ -134,16 +134,16 @@ def stored_result(config: Config, job: JobView) -> Any:
         stored = json.loads(zlib.decompress(stored))
     returned = convert(stored, Returned)
     status = _STATUS[job.state]
-    enqueued_at = call.enqueued_at or timezone.now() - timedelta(milliseconds=job.age_ms)
+    enqueued_at = call.enqueued_at or moment(job.created_at_ms)
     started_at, finished_at = returned.started_at, returned.finished_at
     worker = returned.worker or job.worker or (error.worker if error else None)
     # Not `job.attempts`, which also counts the workers that did not know the task.
     attempts = job.failures + (status in {Status.RUNNING, Status.SUCCESSFUL})
     # These times are from other clocks, and must still be in order.
     if started_at is None and attempts and job.started_at_ms is not None:
-        started_at = max(enqueued_at, _moment(job.started_at_ms))
+        started_at = max(enqueued_at, moment(job.started_at_ms))
     if status == Status.FAILED and error is not None:
-        finished_at = max(started_at or enqueued_at, _moment(error.at_ms))
+        finished_at = max(started_at or enqueued_at, moment(error.at_ms))
     result = replace(
         new_result(config, task, result_id(job.tube, job.key, job.job), call),
         status=status,
@@ -194,5 +194,6 @@ def _with_subclasses(kind: type[BaseException]) -> Iterator[type]:
         yield from _with_subclasses(subclass)
 
 
-def _moment(ms: int) -> datetime:
+def moment(ms: float) -> datetime:
+    """Return a time in milliseconds since 1970 like `timezone.now()`, which is naive without USE_TZ."""
     return datetime.fromtimestamp(ms / 1_000, timezone.now().tzinfo)

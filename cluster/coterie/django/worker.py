@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from datetime import datetime
 from traceback import format_exception
 from typing import Any
 
@@ -29,6 +30,19 @@ from coterie.errors import CoterieError
 
 # It doubles, so that unknown tasks soon leave the rate and the workers to the others.
 UNKNOWN_TASK_DELAY_MS = 2_000
+
+
+@dataclass(frozen=True, kw_only=True)
+class TaskContext(tasks.TaskContext):  # type: ignore[misc,name-defined]  # of either package
+    """Django's context, with the times of the job. A retry changes neither.
+
+    Attributes:
+        created_at: when the task was enqueued.
+        due_at: its `run_after`, or the time of its schedule, or else `created_at`.
+    """
+
+    created_at: datetime
+    due_at: datetime
 
 
 class TaskWorker:
@@ -100,7 +114,8 @@ class TaskWorker:
         result = replace(
             results.new_result(self._config, task, id, call),
             status=Status.RUNNING,
-            enqueued_at=call.enqueued_at or now,
+            enqueued_at=call.enqueued_at
+            or min(now, results.moment(job.created_at.timestamp() * 1_000)),
             started_at=now,
             last_attempted_at=now,
             worker_ids=results.worker_ids(self._earlier_attempts(job) + 1, process_name()),
@@ -140,7 +155,11 @@ class TaskWorker:
     def _attempt(self, job: Job, result: Any) -> object:
         task, hold = result.task, hold_of(inner_of(job))
         options = self._config.options_of(task.queue_name, task.module_path)
-        context = [tasks.TaskContext(task_result=result)] if task.takes_context else []
+        context = []
+        if task.takes_context:
+            context = [
+                TaskContext(task_result=result, created_at=job.created_at, due_at=job.due_at)
+            ]
         is_last = job.failures >= options.retries or job.failures + 1 == job.max_failures
         try:
             if job.failures > options.retries:

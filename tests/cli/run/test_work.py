@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 import os
 import re
 import signal
 import subprocess
 import sys
+from datetime import datetime
 from pathlib import Path
 
 import pytest
@@ -57,6 +59,15 @@ def test_a_command_runs_for_each_job(shell: Shell) -> None:
     assert (code, err) == (0, "")
     assert out.split("\n")[:4] == ["1 mail 1", " 6f 6e 65 0a", "2 mail 1", " ff 0a"]
     assert shell.line("coterie jobs peek mail").code == 1
+
+
+def test_a_command_gets_the_times_of_its_job(shell: Shell) -> None:
+    shell.run("jobs", "put", "mail", "one", "--at", "1970-01-01T00:00:00Z")
+    script = 'echo "$COTERIE_CREATED_AT $COTERIE_DUE_AT"'
+    created_at_ms = json.loads(shell.run("jobs", "show", "1", "-o", "json").out)["created_at_ms"]
+    created_at, due_at = run(*work(shell, "--count", "1", "--", "sh", "-c", script))[1].split()
+    assert round(datetime.fromisoformat(created_at).timestamp() * 1_000) == created_at_ms
+    assert due_at == "1970-01-01T00:00:00.000Z"
 
 
 def test_a_json_body_is_passed_as_json(shell: Shell) -> None:

@@ -95,7 +95,7 @@ FIELDS = {
     },
     "use jobs": {
         "PutJob": "@tube body is_text priority delay_ms ttr_ms key "
-        "by_due overdue_ms is_id at_ms counts_downtime group keep_ms replace "
+        "in_put_order overdue_ms is_id at_ms counts_downtime group keep_ms replace "
         "name retry.max_failures retry.delay_ms retry.delay_max_ms",
         "ReserveJobs": "@tubes $session limit wait_ms hold_ms worker is_front",
         "ReserveJob": "@job $session is_front",

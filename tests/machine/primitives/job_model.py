@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from itertools import groupby
+from itertools import groupby, pairwise
 from zlib import crc32
 
 from coterie.api import limits
@@ -73,7 +73,9 @@ class ModelJob:
     delay_ms: int
     ttr_ms: int
     put_ms: int
-    due_ms: int | None
+    created_at_ms: int
+    due_at_ms: int
+    place_ms: int
     state: str = "ready"
     at: int = 0
     ready_ms: int = 0
@@ -98,6 +100,7 @@ class ModelJob:
     retry: Retry | None = None
     started_ms: int | None = None
     deaths: int = 0
+    quick_releases: int = 0
     # Of its reservation.
     is_front: bool = False
     is_shared: bool = False
@@ -110,7 +113,7 @@ class ModelJob:
     def rank(self) -> tuple[int, int, int]:
         """Return its position among the jobs in its state."""
         if self.state == "ready":
-            return self.priority, -(10**30) if self.due_ms is None else self.due_ms, self.id
+            return self.priority, self.place_ms, self.id
         return (self.token if self.state == "reserved" else self.at), 0, self.id
 
 
@@ -150,6 +153,8 @@ class JobTables(PrimitiveModel):
     timeouts: int = 0
     is_expiring: bool = False
     wall_ms: int = 0  # For the next entry.
+    # The wall times at which jobs got their places.
+    readings: list[int] = field(default_factory=list)
 
     def job(self, job_id: int) -> ModelJob | None:
         """Return the job with this id."""
@@ -174,7 +179,7 @@ class JobTables(PrimitiveModel):
         """Return the jobs of an ordered group that the others wait for."""
         return [
             job
-            for job in jobs
+            for job in sorted(jobs, key=lambda job: (job.place_ms, job.id))
             if job.attempts
             and (job.state != "failed" or self.tubes[job.tube].settings.failed_blocks_group)
         ]
@@ -282,14 +287,14 @@ class JobTables(PrimitiveModel):
             return None
         queue = self.queue(name)
         ready = self.ordered(name, "ready")
-        # Within a rank, no job can have waited longer than one that was ready when it was put.
+        # Within a priority, no job has waited longer than one that was due when it was put.
         times: list[int] = []
         for _, jobs in groupby(
-            ready, key=lambda job: (job.is_suspect, bool(job.group), job.rank[:-1])
+            ready, key=lambda job: (job.is_suspect, bool(job.group), job.priority)
         ):
             for job in jobs:
                 times.append(job.ready_ms or job.put_ms + job.delay_ms)
-                if times[-1] == job.put_ms:
+                if times[-1] == job.put_ms and job.due_at_ms == job.created_at_ms:
                     break
         return TubeView(
             tube=name,
@@ -347,7 +352,8 @@ class JobTables(PrimitiveModel):
             token=job.token if is_held else None,
             session=job.session if is_held else None,
             reserved_for_ms=self.time_ms - job.since_ms if is_held else None,
-            due_in_ms=None if job.due_ms is None else job.due_ms - self.time_ms,
+            created_at_ms=job.created_at_ms,
+            due_at_ms=job.due_at_ms,
             at_ms=job.date_ms,
             entry=entry,
             group=job.group,
@@ -388,8 +394,6 @@ class JobModel(JobTables):
         for job in self.dated():
             late_ms = self.wall_ms - (job.date_ms or 0)
             if late_ms >= limits.JOB_DATE_MARGIN_MS:
-                if job.due_ms is not None:
-                    job.due_ms = self.time_ms - late_ms
                 self.enqueue(job, 0)
                 self.hand_out([job.tube])
                 self.remove_unused()
@@ -511,6 +515,16 @@ class JobModel(JobTables):
         date_ms = self.wall_ms + (command.delay_ms or 0)
         return command.delay_ms or 0, date_ms if command.counts_downtime else None
 
+    def place_now(self) -> int:
+        """Return the place of a job that is due now: the wall time, as if the clock had never been set back."""
+        self.readings.append(self.wall_ms)
+        return self.wall_ms + sum(max(0, old - new) for old, new in pairwise(self.readings))
+
+    def start_early(self, job: ModelJob) -> None:
+        """Let a job that has never run come no later than a new one."""
+        if job.state != "ready" and not job.attempts:
+            job.place_ms = min(job.place_ms, self.place_now())
+
     def enqueue(self, job: ModelJob, delay_ms: int, date_ms: int | None = None) -> None:
         """Make a job ready or delayed."""
         job.date_ms = date_ms if delay_ms > 0 else None
@@ -574,6 +588,7 @@ class JobModel(JobTables):
     def retry(self, job: ModelJob) -> None:
         """Make a job ready by hand."""
         self.regain_key(job)
+        self.start_early(job)
         job.manual_retries, job.recent_failures, job.deaths = job.manual_retries + 1, 0, 0
         self.enqueue(job, 0)
 
@@ -583,6 +598,7 @@ class JobModel(JobTables):
         """Reserve a job."""
         others = [] if is_front else self.jobs_of(session)
         self.regain_key(job)
+        self.start_early(job)
         job.is_front, job.is_shared, job.started_ms = is_front, False, self.wall_ms
         for one in [*others, job] if others else ():
             one.is_shared = True
@@ -615,6 +631,8 @@ class JobModel(JobTables):
             job.keep_ms,
             job.name,
             self.limit(job, is_front=is_front),
+            job.created_at_ms,
+            job.due_at_ms,
         )
 
     def take(
@@ -689,7 +707,7 @@ class JobModel(JobTables):
         self.regroup(job.tube)
         if end and job.keep_ms:
             job.state, job.at = end, self.time_ms + job.keep_ms
-            job.retry = job.date_ms = job.due_ms = None
+            job.retry = job.date_ms = None
             self.finished.append(job)
 
     # Commands.
@@ -755,6 +773,13 @@ class JobModel(JobTables):
             self.last_id += 1
             self.skipped += 1
         delay_ms, date_ms = self.delay_of(command)
+        due_in_ms = delay_ms - command.overdue_ms
+        place_ms = self.place_now() + due_in_ms - delay_ms * command.in_put_order
+        if command.at_ms is not None:
+            due_in_ms = command.at_ms - self.wall_ms
+            place_ms = self.place_now() + due_in_ms
+            if delay_ms and (same := [job for job in self.jobs if job.date_ms == date_ms]):
+                delay_ms = max(delay_ms, same[-1].at - self.time_ms)
         job = ModelJob(
             self.last_id,
             command.tube,
@@ -765,7 +790,9 @@ class JobModel(JobTables):
             delay_ms,
             max(command.ttr_ms, limits.JOB_TTR_MS_MIN),
             self.time_ms,
-            self.time_ms + delay_ms - command.overdue_ms if command.by_due else None,
+            self.wall_ms,
+            self.wall_ms + due_in_ms,
+            place_ms,
             name=command.name,
             retry=command.retry,
         )
@@ -887,8 +914,10 @@ class JobModel(JobTables):
             job.delay_ms, date_ms = self.delay_of(command)
             if command.error and command.delay_ms is None and date_ms is None:
                 job.delay_ms = self.backoff_ms(job)
-            if job.due_ms is not None and job.delay_ms > 0:
-                job.due_ms = self.time_ms + job.delay_ms
+            if not (command.error or job.delay_ms or job.is_front):
+                job.quick_releases += 1
+                if job.quick_releases > limits.QUICK_RELEASES_MAX:
+                    job.delay_ms, date_ms = limits.QUICK_RELEASE_DELAY_MS, None
             (self.after_failure if command.error else self.enqueue)(job, job.delay_ms, date_ms)
         elif isinstance(command, FailJob):
             self.give_up(job)

@@ -142,22 +142,6 @@ class TestOrder:
         drive.at(50)
         assert ids(taken(drive)) == [1]
 
-    def test_jobs_can_be_ordered_by_due_time(self) -> None:
-        """For goyaad. A release with a delay sets a new time."""
-        drive = Drive()
-        drive.ask(
-            put(delay_ms=50, by_due=True), put(delay_ms=20, by_due=True), put(by_due=True), now_ms=0
-        )
-        drive.at(60)
-        jobs = taken(drive, limit=9)
-        assert ids(jobs) == [3, 2, 1]
-        drive.ask(*(ReleaseJob(job.job, job.token) for job in jobs))
-        (first,) = taken(drive)
-        assert first.job == 3
-        drive.one(ReleaseJob(3, first.token, delay_ms=5))
-        drive.at(70)
-        assert ids(taken(drive, limit=9)) == [2, 1, 3]
-
     def test_many_due_jobs_are_spread_over_entries(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """The others follow in the next entries."""
         drive = Drive()
@@ -601,10 +585,10 @@ class TestDate:
     def test_jobs_by_due_time_keep_their_order(self) -> None:
         """Those that were due during an outage precede new ones."""
         clocks = Clocks()
-        clocks.drive.one(put(delay_ms=60_000, counts_downtime=True, by_due=True))
+        clocks.drive.one(put(delay_ms=60_000, counts_downtime=True))
         clocks.ahead_ms = 100_000
         clocks.at(0)
-        clocks.drive.one(put(by_due=True))
+        clocks.drive.one(put())
         assert ids(taken(clocks.drive, limit=9)) == [1, 2]
 
     def test_many_jobs_with_the_same_date_are_spread_over_entries(
@@ -820,7 +804,7 @@ def busy() -> Drive:
     (session,) = drive.open(10_000, now_ms=0)
     drive.ask(
         put(key="k", priority=-3),
-        put(delay_ms=500, by_due=True),
+        put(delay_ms=500, in_put_order=True),
         put("pics", retry=Retry(1)),
         put("pics"),
         put("pics"),
@@ -897,14 +881,14 @@ def test_a_snapshot_while_many_jobs_are_due(
         ("jobs", 0, 1, "none"),
         ("jobs", 0, 2, "text"),
         ("jobs", 0, 7, 10),
-        ("jobs", 0, 9, -(10**15)),
-        ("jobs", 0, 10, 5),
-        ("jobs", 0, 10, 2),
-        ("jobs", 0, 11, 5),
-        ("jobs", 1, 10, 0),
-        ("jobs", 3, 11, 0),
-        ("jobs", 3, 11, 2),
-        ("jobs", 3, 11, 9),
+        ("jobs", 0, 10, -(2**63)),
+        ("jobs", 0, 12, 5),
+        ("jobs", 0, 12, 2),
+        ("jobs", 0, 13, 5),
+        ("jobs", 1, 12, 0),
+        ("jobs", 3, 13, 0),
+        ("jobs", 3, 13, 2),
+        ("jobs", 3, 13, 9),
         ("jobs", 6, 4, "k"),
         ("reservations", 0, 0, 0),
         ("reservations", 0, 0, 10**6),
@@ -1029,17 +1013,11 @@ class TestJobsOfOthers:
         assert seen(drive, 1).state == "ready"
 
     def test_overdue_jobs_are_first(self) -> None:
-        """Among those ordered by due time."""
+        """Also those from before 1970, but not before a better priority."""
         drive = Drive()
-        drive.ask(
-            put(by_due=True),
-            put(by_due=True, overdue_ms=10**12),
-            put(by_due=True, overdue_ms=2 * 10**12),
-            put(),
-            now_ms=1_000,
-        )
+        drive.ask(put(), put(overdue_ms=10**12), put(overdue_ms=2 * 10**12), put(priority=-1))
         assert ids(taken(drive, limit=4)) == [4, 3, 2, 1]
-        assert seen(drive, 3).due_in_ms == -2 * 10**12
+        assert seen(drive, 3).due_at_ms == -2 * 10**12
 
     def test_ids_and_keys_can_share_a_namespace(self) -> None:
         """Then no key is the id of another job."""

@@ -125,8 +125,6 @@ class Walk:
             case PutJob():
                 group, keep_ms = rng.choice((None, "a", "a", "b")), rng.choice((None, 0, 20, 300))
                 command = replace(command, name=rng.choice((None, "send")), retry=self.retry())
-                # Only clients of goyaad order by due time, and they have no groups.
-                command = replace(command, by_due=command.by_due and not group)
                 return replace(command, group=group, keep_ms=keep_ms, replace=rng.random() < 0.5)
             case ReserveJobs() | ReserveJob():
                 return replace(command, is_front=rng.random() < 0.2)
@@ -202,7 +200,9 @@ class Walk:
         """Return a random wall time for a job, or none."""
         draw = self.rng.random()
         if draw < 0.15:
-            return {"at_ms": self.wall_ms() + self.rng.choice((-10, 0, 5, 150, 500))}
+            at_ms = self.wall_ms() + self.rng.choice((-10, 0, 5, 150, 500))
+            # Several jobs have the same date.
+            return {"at_ms": self.rng.choice((at_ms, at_ms // 500 * 500))}
         return {"counts_downtime": draw < 0.4}
 
     def put(self) -> PutJob:
@@ -273,6 +273,8 @@ def short_ttrs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reservations that run out within a walk."""
     monkeypatch.setattr(limits, "JOB_TTR_MS_MIN", 10)
     monkeypatch.setattr(limits, "JOB_DATE_MARGIN_MS", 5)
+    monkeypatch.setattr(limits, "QUICK_RELEASES_MAX", 1)
+    monkeypatch.setattr(limits, "QUICK_RELEASE_DELAY_MS", 20)
 
 
 @pytest.fixture

@@ -232,7 +232,8 @@ func execute(ctx context.Context, c command) (object, error) {
 	case "work":
 		config := coterie.WorkerConfig{Tubes: []string{c.Tube}, Concurrency: c.Concurrency, MaxRunTime: c.MaxRun.duration()}
 		serve(ctx, c, client.NewWorker(config, func(ctx context.Context, job *coterie.Job) error {
-			return handle(ctx, c, job.Token, job.Err, object{"job": job.ID, "body": job.Body, "name": job.Name, "max_failures": job.MaxFailures})
+			return handle(ctx, c, job.Token, job.Err, object{"job": job.ID, "body": job.Body, "name": job.Name, "max_failures": job.MaxFailures,
+				"created_at_ms": job.CreatedAt.UnixMilli(), "due_at_ms": job.DueAt.UnixMilli()})
 		}))
 	case "run":
 		config := coterie.RunnerConfig{Pool: c.Pool, Concurrency: c.Concurrency, TTL: c.TTL.duration(), MaxRunTime: c.MaxRun.duration(), Retries: retries}

@@ -27,6 +27,10 @@ export interface Job<Body = unknown> extends Held {
   readonly body: Body;
   readonly key: string | null;
   readonly group: string | null;
+  /** When the job was put. */
+  readonly createdAt: Date;
+  /** Its date, the time of its schedule, or the end of its first delay. A retry does not change it. */
+  readonly dueAt: Date;
   /** Counts from 1. */
   readonly attempt: number;
   /** The number of earlier attempts that have failed, and count towards `maxFailures`. */
@@ -99,6 +103,8 @@ export async function work<Body>(
         body: fromPayload(reservation.body) as Body,
         key,
         group: reservation.group ?? null,
+        createdAt: new Date(reservation.created_at_ms),
+        dueAt: new Date(reservation.due_at_ms),
         attempt,
         failures,
         maxFailures,

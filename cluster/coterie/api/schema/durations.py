@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import re
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Final, TypeAlias
 
@@ -161,3 +161,8 @@ _ISO = re.compile(
     r"P(?=[0-9T])(?:([0-9]+)W)?(?:([0-9]+)D)?"
     r"(?:T(?=[0-9])(?:([0-9]+)H)?(?:([0-9]+)M)?(?:([0-9]+(?:[.,][0-9]+)?)S)?)?"
 )
+
+
+def datetime_of(wall_ms: int) -> datetime:
+    """Return a time in milliseconds since 1970 as a datetime in UTC, without the rounding errors of a float."""
+    return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=wall_ms)

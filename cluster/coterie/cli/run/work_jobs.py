@@ -12,6 +12,7 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 import click
@@ -67,7 +68,8 @@ Examples:
   coterie jobs work mail --count 1 -- sh -c 'echo "$COTERIE_JOB of $COTERIE_TUBE"; cat'
 
 The command gets the job's body as standard input, and the environment variables COTERIE_JOB,
-COTERIE_TUBE, COTERIE_FENCING_TOKEN and COTERIE_ATTEMPT. The reservation is renewed while the command runs. The
+COTERIE_TUBE, COTERIE_FENCING_TOKEN and COTERIE_ATTEMPT. COTERIE_CREATED_AT and COTERIE_DUE_AT say when the job was
+put, and for when, such as 2026-03-01T08:00:00.000Z. The reservation is renewed while the command runs. The
 command and its process group are stopped before another worker can get the job, even if coterie itself
 was killed. Delivery is at least once: send the fencing token with each write. For the
 backoff and the limit of failures, see coterie jobs set.
@@ -136,6 +138,8 @@ def command(tube: str, on_error: Literal["release", "fail"], **common: Any) -> N
                 "COTERIE_TUBE": job.tube,
                 "COTERIE_FENCING_TOKEN": str(job.token),
                 "COTERIE_ATTEMPT": str(job.attempt),
+                "COTERIE_CREATED_AT": _rfc3339(job.created_at),
+                "COTERIE_DUE_AT": _rfc3339(job.due_at),
             }
             await commands.run(job, environ, job.raw_body, job.fail)
 
@@ -342,3 +346,7 @@ def _input_of(data: object) -> bytes:
     if isinstance(data, bytes):
         return data
     return (data if isinstance(data, str) else json.dumps(data, ensure_ascii=False)).encode()
+
+
+def _rfc3339(moment: datetime) -> str:
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

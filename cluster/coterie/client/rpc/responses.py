@@ -583,7 +583,8 @@ class Reservation(Result, frozen=True, kw_only=True):
     `attempt` counts the reservations of the job, including this one. `failures`: its failed
     attempts that count towards `max_failures`. `keep_ms`: how long the job
     stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires.
-    The job is given up after `max_failures` failures; 0: no limit.
+    The job is given up after `max_failures` failures; 0: no limit. `created_at_ms`: when it was put. `due_at_ms`: its
+    date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
     """
 
     job: int
@@ -599,6 +600,8 @@ class Reservation(Result, frozen=True, kw_only=True):
     keep_ms: int
     name: str | None = None
     max_failures: int
+    created_at_ms: int
+    due_at_ms: int
 
 
 class Reserved(Result, frozen=True, kw_only=True):
@@ -681,7 +684,8 @@ class JobView(Result, frozen=True, kw_only=True):
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
     `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
     since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`: its workers keep
-    dying, so it waits for a worker that has no other suspect.
+    dying, so it waits for a worker that has no other suspect. `created_at_ms`: when it was put. `due_at_ms`: its
+    date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
     """
 
     job: int
@@ -690,6 +694,8 @@ class JobView(Result, frozen=True, kw_only=True):
     body: Any
     key: str | None = None
     priority: int
+    created_at_ms: int
+    due_at_ms: int
     age_ms: int
     delay_ms: int
     ttr_ms: int

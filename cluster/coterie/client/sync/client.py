@@ -6,6 +6,7 @@ from __future__ import annotations
 import ssl
 import threading
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Literal
 
@@ -2291,6 +2292,16 @@ class Job(JobMixin, SyncAttempt):
         return self._inner.is_kept
 
     @property
+    def created_at(self) -> datetime:
+        """When the job was put, in UTC."""
+        return self._inner.created_at
+
+    @property
+    def due_at(self) -> datetime:
+        """The date of the job, the time of its schedule, or the end of its first delay, in UTC. A retry does not change it."""
+        return self._inner.due_at
+
+    @property
     def raw_body(self) -> bytes:
         """The body as it was sent; JSON is not parsed, so its numbers have all their digits."""
         return self._inner.raw_body
@@ -2336,7 +2347,8 @@ class Job(JobMixin, SyncAttempt):
         """Release the job for another attempt, and return its state. After too many failures, it is given up.
 
         Args:
-            delay: time until the job is ready again; by default, the backoff after an error, else 0.
+            delay: time until the job is ready again; by default, the backoff after an error, else 0. From the
+                fourth release without a delay or an error on, it is a second.
             at: the time when the job is ready again, instead of `delay`.
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.

@@ -224,7 +224,7 @@ async function list(reader, selector, after) {
         job.name && html`<div>${shorten(job.name, 60)}</div>`,
         argumentsOf(job, selector.search),
       ],
-      Age: (job) => duration(job.age_ms),
+      Age: (job) => [duration(job.age_ms), small(`due ${time(job.due_at_ms)}`)],
       Attempts: (job) => amount(job.attempts),
       "Last error": ({ last_error }) =>
         last_error && [last_error.type, small(shorten(last_error.message, 120))],
@@ -284,7 +284,8 @@ export async function job(reader, { id = "" }) {
     facts({
       State: stateOf(job),
       Attempts: [job.attempts, small(`${job.failures} failed, ${job.timeouts} timed out`)],
-      Age: duration(job.age_ms),
+      Age: [duration(job.age_ms), small(`put ${time(job.created_at_ms)}`)],
+      Due: time(job.due_at_ms),
       ...(job.principal && { Principal: job.principal }),
       Priority: job.priority,
       "Time to run": duration(job.ttr_ms),

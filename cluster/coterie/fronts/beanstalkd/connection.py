@@ -248,6 +248,7 @@ class BeanstalkdConnection:
             priority=put.priority,
             delay_ms=put.delay_s * 1000,
             ttr_ms=put.ttr_s * 1000,
+            in_put_order=True,
             counts_downtime=True,
         )
 

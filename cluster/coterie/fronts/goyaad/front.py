@@ -353,7 +353,6 @@ class _GoyaadConnection:
             is_text=_is_text(body),
             delay_ms=_length_ms(delay_ns, limits.JOB_LENGTH_MS_MAX),
             key=key,
-            by_due=True,
             overdue_ms=min(max(0, -delay_ns) // _NS_PER_MS, limits.JOB_LENGTH_MS_MAX),
             is_id=True,
             counts_downtime=True,
@@ -400,20 +399,20 @@ class _GoyaadConnection:
         left, size = min(call.argument, INSPECT_MAX), 0
         found: list[dict[str, Any]] = []
         # Both states come from one read. Between two, a job could become ready, and be in neither.
-        views = (await self._client.read(TUBE)).jobs.views
+        machine = await self._client.read(TUBE)
         for states in (("ready",), ("delayed", "retrying")):
             after: int | None = None
             while left > 0 and size < INSPECT_BYTES_MAX:
                 if after is not None:
                     # Other requests run between the pages of a long list.
-                    views = (await self._client.read(TUBE)).jobs.views
+                    machine = await self._client.read(TUBE)
                 now_ms, count = self._node.now_ms(), min(left, _INSPECT_PAGE)
-                page = views.jobs(TUBE, states, now_ms, after=after, limit=count)
+                page = machine.jobs.views.jobs(TUBE, states, now_ms, after=after, limit=count)
                 for job in page:
                     size += len(job.body)
                     if found and size > INSPECT_BYTES_MAX:
                         break
-                    found.append(_inspected(job))
+                    found.append(_inspected(job, machine.core.wall_ms))
                 left -= len(page)
                 if len(page) < count:
                     break
@@ -519,12 +518,11 @@ def _is_text(body: bytes) -> bool:
     return True
 
 
-def _inspected(job: JobView) -> dict[str, Any]:
+def _inspected(job: JobView, wall_ms: int) -> dict[str, Any]:
     """Return a job for InspectN; its delay is relative to now, and may be negative."""
-    due_in_ms = job.due_in_ms
-    if due_in_ms is None:
-        # A job of another client: the time at which it became ready is not stored.
-        due_in_ms = job.time_left_ms or min(0, job.delay_ms - job.age_ms)
+    # The wall time is that of the last entry, and the age leaves out the time without a leader.
+    now_ms = max(wall_ms, job.created_at_ms + job.age_ms)
+    due_in_ms = job.time_left_ms or min(0, job.due_at_ms - now_ms)
     return {
         "Body": job.body,
         "ID": id_of(job.key, job.job),

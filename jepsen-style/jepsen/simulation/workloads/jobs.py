@@ -83,6 +83,7 @@ class Live:
     Attributes:
         due_ms: cluster time before which it cannot be reserved from its tube.
         date_ms: wall time at which its delay must have ended.
+        times: `created_at_ms` and `due_at_ms` of its reservations; None if they are unknown.
     """
 
     tube: str
@@ -93,6 +94,7 @@ class Live:
     held: Held | None = None
     lost: Held | None = None  # It may end at any step of this entry.
     is_scheduled: bool = False
+    times: tuple[int, int] | None = None
 
 
 @dataclass(slots=True)
@@ -184,8 +186,8 @@ class OrderRules:
             if sum(one.is_reserved for one in group.values()) >= limit:
                 complain("the limit of a group", f"{where}: {group}")
             # A run that was given up does not block the next ones.
-            started = (n for n, one in group.items() if one.attempts and not one.is_out_of_turn)
-            if limit == 1 and not order.is_out_of_turn and next(started, id) != id:
+            started = [n for n, one in group.items() if one.attempts and not one.is_out_of_turn]
+            if limit == 1 and not order.is_out_of_turn and started and id not in started:
                 complain("a group runs in order", f"{where}: {group}")
 
     def _keep(self, id: int, command: Command | None, until_ms: int) -> None:
@@ -339,7 +341,11 @@ class JobChecker(Checker):
                     f"{outcome} at {entry.index} has the same key as job {number}",
                 )
         due_ms, date_ms = _times(entry, command)
-        self._live[outcome.job] = Live(command.tube, command.key, command.ttr_ms, due_ms, date_ms)
+        wall_ms = entry.machine.core.wall_ms
+        times = wall_ms, wall_ms + command.delay_ms if command.at_ms is None else command.at_ms
+        self._live[outcome.job] = Live(
+            command.tube, command.key, command.ttr_ms, due_ms, date_ms, times=times
+        )
         self.count("put")
 
     def _replace(self, entry: Entry, command: PutJob, id: int) -> None:
@@ -379,6 +385,8 @@ class JobChecker(Checker):
             self.complain(
                 "no job early", f"{where}: due at {job.due_ms}, but the time is {entry.now_ms}"
             )
+        if job.times not in {None, (one.created_at_ms, one.due_at_ms)}:
+            self.complain("the times of a job", f"{where}: expected {job.times}")
         job.due_ms, job.date_ms = 0, None
         # With a session, the response has only the time until it expires, and it may be renewed.
         lasts_ms = one.ttr_ms if session is None else hold_ms or job.ttr_ms
@@ -437,8 +445,8 @@ class JobChecker(Checker):
                 self.complain("no job early", where)
             if isinstance(command, ReleaseJob) and outcome.state in _TIMED:
                 job.due_ms, job.date_ms = _times(entry, command)
-                if command.delay_ms is None and command.at_ms is None:
-                    job.due_ms = entry.now_ms + outcome.ready_in_ms
+                if job.due_ms == entry.now_ms:
+                    job.due_ms, job.date_ms = entry.now_ms + outcome.ready_in_ms, None
                     self.count("backed off")
                 if job.is_scheduled and command.error:
                     job.due_ms = 0  # The next slot ends its backoff.
@@ -629,7 +637,7 @@ def _put(client: Client, put: list[int]) -> Part:
         ttr_ms=rng.choice((1_000, 1_000, 3_000)),
         key=f"k{rng.randrange(4)}" if rng.random() < 0.2 else None,
         retry=Retry(2) if rng.random() < 0.2 else None,
-        by_due=rng.random() < 0.2,
+        in_put_order=rng.random() < 0.2,
         **_when(client),
     )
     if rng.random() < 0.35:

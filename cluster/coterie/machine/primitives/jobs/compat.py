@@ -1,7 +1,7 @@
-"""What only clients of goyaad and beanstalkd need: order by due time, ids as keys, and kept tubes.
+"""What only clients of goyaad and beanstalkd need: ids as keys, and kept tubes.
 
-Their commands have `internal` fields. Two of these are plain values of the native model:
-`counts_downtime` gives a delayed job a date, and `hold_ms` replaces its TTR.
+Their commands have `internal` fields. Most of these are plain values of the native model: `counts_downtime` gives a
+delayed job a date, `overdue_ms` and `in_put_order` change its place, and `hold_ms` replaces its TTR.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from zlib import crc32
 
-from msgspec.structs import astuple
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
@@ -21,38 +20,9 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned
-from coterie.machine.primitives.jobs.tubes import ID_BITS, KIND, Job, Tube
+from coterie.machine.primitives.jobs.tubes import KIND, Job, Tube
 
-# Added to due times, which may be negative, so that all are positive.
-_DUE_BIAS = limits.JOB_LENGTH_MS_MAX + 1
 _NUMBER = re.compile("[1-9][0-9]{0,18}")
-
-
-class DueJob(Job, gc=False, eq=False):
-    """A job of goyaad: among those of its priority, the first is the one that became ready first.
-
-    Attributes:
-        due_ms: time at which it became or becomes ready; it may be negative.
-    """
-
-    due_ms: int = 0
-
-    def mark_ready(self) -> None:
-        Job.mark_ready(self)
-        self.entry += (self.due_ms + _DUE_BIAS) << ID_BITS
-
-
-def ordered_by_due(job: Job, due_ms: int) -> DueJob:
-    """Return a copy of a new job that is ordered by its due time."""
-    copy = DueJob(*astuple(job))
-    copy.due_ms = due_ms
-    return copy
-
-
-def set_due(job: Job, due_ms: int) -> None:
-    """Change the due time of a job, if it is ordered by it."""
-    if isinstance(job, DueJob):
-        job.due_ms = due_ms
 
 
 def id_in_use(jobs: Mapping[int, Job], command: PutJob) -> DuplicateKey | None:

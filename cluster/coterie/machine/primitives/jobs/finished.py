@@ -49,6 +49,8 @@ class FinishedJob(Record, gc=False):
     delay_ms: int
     ttr_ms: int
     created_ms: int
+    created_at_ms: int
+    due_at_ms: int
     keep_ms: int
     history: JobCounters | None
     principal: str
@@ -136,6 +138,8 @@ class FinishedJobs:
             job.delay_ms,
             job.ttr_ms,
             job.created_ms,
+            job.created_at_ms,
+            job.due_at_ms,
             job.keep_ms,
             job.history,
             job.principal,

@@ -1,7 +1,7 @@
 """Jobs: put into tubes, reserved by workers for a limited time, deleted, released, given up or cancelled.
 
 A job is ready, delayed, reserved, retrying or failed, and never leaves its tube. Ready jobs are reserved in order of
-priority, then of id. At the same priority, the tubes that a worker names take turns. If there is none, workers wait
+priority, then of their due times (`order.py`). At the same priority, the tubes that a worker names take turns. If there is none, workers wait
 in order of arrival. A reservation has a token and lasts for the TTR of the job unless it is touched.
 Commands about a reserved job require the token. If a reservation ends before the job is deleted, the job
 is ready again: delivery is at least once. A cancelled job was not reserved, and never will be.
@@ -172,6 +172,15 @@ class Jobs(WallTimePrimitive):
             else:
                 store.take_key(replaced)
         delay_ms, at_ms = store.delay_of(command)
+        due_at_ms = wall_ms = core.wall_ms
+        shift_ms = store.order.shift_ms()
+        if command.at_ms is not None:
+            due_at_ms = command.at_ms
+            delay_ms = delay_ms and store.delay_after_equal_dates(delay_ms, due_at_ms)
+        elif delay_ms or command.overdue_ms:
+            due_at_ms += delay_ms - command.overdue_ms
+            if command.in_put_order:
+                shift_ms -= delay_ms
         job = Job(
             store.next_id(tube, command.key),
             tube,
@@ -182,6 +191,9 @@ class Jobs(WallTimePrimitive):
             delay_ms,
             max(command.ttr_ms, limits.JOB_TTR_MS_MIN),
             core.now_ms,
+            wall_ms,
+            due_at_ms,
+            shift_ms,
             core.principal,
             group=command.group,
             keep_ms=tube.settings.keep_ms if command.keep_ms is None else command.keep_ms,
@@ -189,8 +201,6 @@ class Jobs(WallTimePrimitive):
             retry=command.retry,
             schedule=schedule,
         )
-        if command.by_due:
-            job = compat.ordered_by_due(job, core.now_ms + delay_ms - command.overdue_ms)
         store.add(job)
         if core.accounts.ceilings.by_role:
             store.finished.trim(core.principal)
@@ -290,9 +300,11 @@ class Jobs(WallTimePrimitive):
             )
             if command.delay_ms is None and at_ms is None:
                 delay_ms = failures.backoff_ms(job)
+        elif not delay_ms and not reservation.is_front:
+            job.counters.quick_releases += 1
+            if job.counters.quick_releases > limits.QUICK_RELEASES_MAX:
+                delay_ms, at_ms = limits.QUICK_RELEASE_DELAY_MS, None
         job.delay_ms = delay_ms
-        if delay_ms > 0:
-            compat.set_due(job, self._core.now_ms + delay_ms)
         if command.error is None:
             store.report(job, reservation, "released")
             store.make_ready(job, delay_ms, at_ms)

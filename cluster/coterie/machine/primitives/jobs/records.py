@@ -1,6 +1,6 @@
 """The records of jobs in a snapshot.
 
-job counters: one record. tubes: by name. job groups: by tube and name. jobs: by id.
+job counters, job order: one record each. tubes: by name. job groups: by tube and name. jobs: by id.
 reservations: in order of grant. kept tubes: as sessions began to keep them. finished jobs: oldest first.
 tube places: by the first tube, in queue order; in the other queues by arrival.
 """
@@ -17,7 +17,7 @@ from msgspec.structs import asdict, astuple
 from coterie.api.jobs import Retry, ScheduledBy, TubeSettings
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
-from coterie.machine.primitives.jobs import compat, rates
+from coterie.machine.primitives.jobs import rates
 from coterie.machine.primitives.jobs.health import Health
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import (
@@ -34,9 +34,6 @@ from coterie.machine.primitives.jobs.tubes import (
     TubeQueueEntry,
 )
 
-# The due time of jobs that are not ordered by it.
-NOT_BY_DUE = -(2**62)
-
 
 class _CountersRecord(Record):
     last_id: int
@@ -44,6 +41,11 @@ class _CountersRecord(Record):
     given_up: int
     timeouts: int
     skipped: int
+
+
+class _OrderRecord(Record):
+    seen_ms: int
+    set_back_ms: int
 
 
 class _TubeRecord(Record):
@@ -82,7 +84,9 @@ class _JobRecord(Record):
     delay_ms: int
     ttr_ms: int
     created_ms: int
-    due_ms: int
+    created_at_ms: int
+    due_at_ms: int
+    shift_ms: int
     state: Annotated[int, Meta(ge=READY, le=FAILED)]
     rank: int
     at_ms: int | None
@@ -138,7 +142,6 @@ _TUBE = Layout(
     ),
 )
 _JOB = Layout(_JobRecord, Job, derived=("entry", "reservation"))
-_DUE_JOB = Layout(_JobRecord, compat.DueJob, derived=("entry", "reservation"))
 _RESERVATION = Layout(_ReservationRecord, Reservation)
 _ENTRY = Layout(_EntryRecord, TubeQueueEntry, derived=("name", "parked"))
 
@@ -148,6 +151,7 @@ def tables(store: JobStore) -> tuple[Table, ...]:
     records = _Rows(store)
     return (
         Table("job counters", _CountersRecord, records.dump_counters, records.load_counters),
+        Table("job order", _OrderRecord, records.dump_order, records.load_order),
         Table("tubes", _TubeRecord, records.dump_tubes, records.load_tubes),
         Table("job groups", _GroupRecord, records.dump_groups, records.load_groups),
         Table("jobs", _JobRecord, records.dump_jobs, records.load_jobs),
@@ -171,6 +175,16 @@ class _Rows:
         for record in records:
             for name, value in asdict(record).items():
                 setattr(self._store, name, value)
+
+    def dump_order(self) -> WeightedRows:
+        order = self._store.order
+        if order.seen_ms or order.set_back_ms:
+            yield 1, [order.seen_ms, order.set_back_ms]
+
+    def load_order(self, records: Iterable[_OrderRecord], _: Restoring) -> None:
+        order = self._store.order
+        for record in records:
+            order.seen_ms, order.set_back_ms = record.seen_ms, record.set_back_ms
 
     def dump_tubes(self) -> WeightedRows:
         for tube in self._store.tubes.values():
@@ -217,7 +231,6 @@ class _Rows:
             row = _JOB.dump(
                 job,
                 tube=job.tube.name,
-                due_ms=NOT_BY_DUE if job.due_ms is None else job.due_ms,
                 rank=0 if job.state in {READY, RESERVED} else job.rank,
                 history=None if job.history is None else astuple(job.history),
             )
@@ -227,7 +240,7 @@ class _Rows:
         store = self._store
         for record in records:
             tube = store.tubes[record.tube]
-            job = (_JOB if record.due_ms == NOT_BY_DUE else _DUE_JOB).load(record, tube=tube)
+            job = _JOB.load(record, tube=tube)
             store.add(job)
             if job.state == READY:
                 job.mark_ready()

@@ -31,6 +31,7 @@ from coterie.machine.kernel.sessions import Session
 from coterie.machine.primitives.jobs import compat, failures, rates
 from coterie.machine.primitives.jobs.finished import FinishedJobs
 from coterie.machine.primitives.jobs.indexes import FailureIndex, FormerKeys
+from coterie.machine.primitives.jobs.order import Order
 from coterie.machine.primitives.jobs.scheduled import ScheduledJobs
 from coterie.machine.primitives.jobs.tubes import (
     DELAYED,
@@ -98,6 +99,7 @@ class JobStore:
         self.finished = FinishedJobs(core)
         self.scheduled = ScheduledJobs(core, self.purge)
         self.workers = Workers(core)
+        self.order = Order(core)
         self.last_id = 0
         self.skipped = 0
         self.tubes_made = 0
@@ -417,6 +419,7 @@ class JobStore:
     def retry(self, job: Job) -> None:
         """Make a failed, retrying or delayed job ready, with all its attempts available again."""
         self.dequeue(job)
+        self.order.bring_forward(job)
         past = job.counters
         past.manual_retries += 1
         past.excused_failures, past.deaths = past.failures, 0
@@ -491,8 +494,10 @@ class JobStore:
         core.budget.spend(4 + len(tube.starts) // 2 + len(job.body) // BYTES_PER_STEP)
         lasts_ms = job.ttr_ms if taker.hold_ms is None else taker.hold_ms
         self.dequeue(job)
-        if job.state == FAILED:
-            self._claim_key(job)
+        if job.state != READY:
+            self.order.bring_forward(job)
+            if job.state == FAILED:
+                self._claim_key(job)
         tube.served = token = core.tokens.next()
         if job.group is not None:
             self.groups_of(tube)[job.group].turn = token
@@ -535,6 +540,8 @@ class JobStore:
             job.keep_ms,
             job.name,
             failures.max_failures(job, is_front=taker.is_front),
+            job.created_at_ms,
+            job.due_at_ms,
         )
 
     def promised_ms(self, reservation: Reservation) -> int:
@@ -657,6 +664,17 @@ class JobStore:
         job.at_ms = at_ms
         self.dates.add(at_ms << ID_BITS | job.id)
 
+    def delay_after_equal_dates(self, delay_ms: int, at_ms: int) -> int:
+        """Return the delay of a new job with a date, so that it is not ready before the older jobs with that date.
+
+        Their delays were computed from other readings of the clocks, and a waiting worker takes the first ready job.
+        """
+        self.core.budget.left -= 1
+        same = self.dates.irange(at_ms << ID_BITS, at_ms << ID_BITS | ID_MASK, reverse=True)
+        if (last := next(same, None)) is None:
+            return delay_ms
+        return max(delay_ms, self.jobs[last & ID_MASK].rank - self.core.now_ms)
+
     def _forget_date(self, job: Job) -> None:
         if job.at_ms is not None:
             self.dates.remove(job.at_ms << ID_BITS | job.id)
@@ -674,10 +692,7 @@ class JobStore:
         core, next_ms = self.core, self.next_date_ms()
         if next_ms is None or next_ms > core.wall_ms:
             return False
-        job = self.jobs[self.dates[0] & ID_MASK]
-        assert job.at_ms is not None
-        compat.set_due(job, core.now_ms - (core.wall_ms - job.at_ms))
-        self.end_delay(job)
+        self.end_delay(self.jobs[self.dates[0] & ID_MASK])
         return True
 
     # Timers.

@@ -46,6 +46,11 @@ KEY_BYTES = 160
 ID_BITS = 64
 ID_MASK = (1 << ID_BITS) - 1
 
+_PLACE_BIAS = 1 << ID_BITS - 2
+"""Added to places, so that those before 1970 are positive too."""
+
+_PLACE_MASK = (1 << 2 * ID_BITS) - 1
+
 GROUPED = 1 << 3 * ID_BITS
 """Added to the entry of a ready job that has a group, so that the first job without one needs no search."""
 
@@ -70,6 +75,7 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
         started_ms: wall time of the last reservation; 0 without one.
         deaths: its deaths beside other jobs or as a suspect, since a worker last reported an outcome.
         waits_for_run: it was retried by hand, and is delayed until its schedule has no other run.
+        quick_releases: the releases without a delay or an error.
     """
 
     attempts: int = 0
@@ -85,6 +91,7 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     started_ms: int = 0
     deaths: int = 0
     waits_for_run: bool = False
+    quick_releases: int = 0
 
     @property
     def counted_failures(self) -> int:
@@ -153,7 +160,9 @@ class Job(msgspec.Struct, gc=False, eq=False):
     """One job.
 
     Attributes:
-        created_ms: cluster time at which the job was put.
+        created_ms, created_at_ms: cluster time and wall time at which the job was put.
+        due_at_ms: the wall time for which it was put.
+        shift_ms: the job is ordered as if it were due this much later; see `order.py`.
         entry: its integer in the queue of its state.
         reservation: the current reservation.
         history: None if all counters are 0.
@@ -173,6 +182,9 @@ class Job(msgspec.Struct, gc=False, eq=False):
     delay_ms: int
     ttr_ms: int
     created_ms: int
+    created_at_ms: int
+    due_at_ms: int
+    shift_ms: int
     principal: str = ""
     state: int = READY
     entry: int = 0
@@ -186,9 +198,9 @@ class Job(msgspec.Struct, gc=False, eq=False):
     schedule: ScheduledBy | None = None
 
     @property
-    def due_ms(self) -> int | None:
-        """The due time, if the job is ordered by it; see `compat.DueJob`."""
-        return None
+    def place(self) -> int:
+        """Its due time and its id in one integer, which orders the jobs of one priority."""
+        return self.due_at_ms + self.shift_ms + _PLACE_BIAS << ID_BITS | self.id
 
     @property
     def counters(self) -> JobCounters:
@@ -247,9 +259,9 @@ class Job(msgspec.Struct, gc=False, eq=False):
         return (self.history and self.history.ready_ms) or self.created_ms + self.delay_ms
 
     def mark_ready(self) -> None:
-        """Set the entry for the ready queue: by priority, then by id."""
+        """Set the entry for the ready queue: by priority, then by place."""
         self.state = READY
-        self.entry = self.priority << 2 * ID_BITS | self.id
+        self.entry = self.priority << 2 * ID_BITS | self.place
         if self.group is not None:
             self.entry += GROUPED
         if self.history is not None and self.is_suspect:
@@ -273,7 +285,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
 
     @property
     def rank(self) -> int:
-        """First part of the entry: priority, due time, token, or number among the failed jobs."""
+        """First part of the entry of a job that is not ready: due time, token, or number among the failed jobs."""
         return self.entry >> ID_BITS
 
 
@@ -318,8 +330,9 @@ class JobQueue:
         while entry is not None and len(times) < examined:
             job = self._jobs[entry & ID_MASK]
             times.append(job.ready_ms)
-            # The other jobs of its rank were put later, so they cannot have been ready before it was put.
-            last = entry | ID_MASK if job.ready_ms == job.created_ms else entry
+            # The other jobs of its priority were due later, so they were not ready before it was put.
+            is_oldest = job.ready_ms == job.created_ms and job.due_at_ms == job.created_at_ms
+            last = entry | _PLACE_MASK if is_oldest else entry
             entry = next(self._entries.irange(last + 1), None)
         return min(times, default=None)
 
@@ -368,10 +381,10 @@ class Groups:
         """Create an empty table. `jobs` are all jobs by id."""
         self._jobs = jobs
         self.by_name: dict[str, Group] = {}
-        # (group, entry) of ready jobs; (group, id) of jobs that block their group, unless reserved or failed.
+        # (group, entry) of ready jobs; (group, place) of jobs that block their group, unless reserved or failed.
         self._ready: SortedList[tuple[str, int]] = SortedList()
         self._started: SortedList[tuple[str, int]] = SortedList()
-        # (group, id) of reserved jobs, and of failed ones that may block their group.
+        # (group, place) of failed jobs that may block their group; (group, id) of reserved jobs.
         self._failed: SortedList[tuple[str, int]] = SortedList()
         self._reserved: SortedList[tuple[str, int]] = SortedList()
         # Priority, turn and id in one integer.
@@ -404,7 +417,7 @@ class Groups:
             group.reserved += by
             change(self._reserved, (name, job.id))
         elif job.blocks_group:
-            change(self._failed if job.state == FAILED else self._started, (name, job.id))
+            change(self._failed if job.state == FAILED else self._started, (name, job.place))
         for key, offer in group.offers:
             self._offers[key].remove(offer)
             if not self._offers[key]:
@@ -451,9 +464,9 @@ class Groups:
                 yield _AFTER_FAILED if self._failed_before(started, name) else 1, started or ready
 
     def _failed_before(self, started: Job | None, name: str) -> Job | None:
-        """Return the oldest failed job of a group, unless its started job is older."""
+        """Return the first failed job of a group, unless its started job comes before it."""
         failed = self._first_of(self._failed, name) if self._failed else None
-        return None if failed and started and started.id < failed.id else failed
+        return None if failed and started and started.place < failed.place else failed
 
     def _first_of(self, jobs: SortedList[tuple[str, int]], name: str, *start: int) -> Job | None:
         group, entry = next(jobs.irange((name, *start)), (None, 0))

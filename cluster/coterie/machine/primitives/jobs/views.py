@@ -89,7 +89,7 @@ class JobViews:
     ) -> Iterator[Job | FinishedJob]:
         """Yield the jobs of a tube in one state.
 
-        Ready jobs are by priority and id; those with a group come after the others, and suspects last. Delayed and
+        Ready jobs are by priority and due time; those with a group come after the others, and suspects last. Delayed and
         retrying jobs are by due time, failed and reserved ones in the order in which that happened.
 
         Args:
@@ -229,7 +229,6 @@ def _view(job: Job, now_ms: int) -> JobView:
         token=None if reservation is None else reservation.token,
         session=None if reservation is None else reservation.session,
         reserved_for_ms=None if reservation is None else max(0, now_ms - reservation.since_ms),
-        due_in_ms=None if job.due_ms is None else job.due_ms - now_ms,
         at_ms=job.at_ms,
         entry=job.entry,
         worker=None if reservation is None else reservation.worker,
@@ -251,7 +250,6 @@ def _finished_view(job: FinishedJob, now_ms: int) -> JobView:
         token=None,
         session=None,
         reserved_for_ms=None,
-        due_in_ms=None,
         entry=job.entry,
     )
 
@@ -267,6 +265,8 @@ def _shared(job: Job | FinishedJob, now_ms: int) -> dict[str, Any]:
         "key": job.key,
         "group": job.group,
         "priority": job.priority,
+        "created_at_ms": job.created_at_ms,
+        "due_at_ms": job.due_at_ms,
         "age_ms": max(0, now_ms - job.created_ms),
         "delay_ms": job.delay_ms,
         "ttr_ms": job.ttr_ms,
