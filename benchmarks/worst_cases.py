@@ -503,6 +503,20 @@ def waits_for_many_tubes(s: State) -> None:
 
 
 @case()
+def failed_jobs_with_taken_keys(s: State) -> None:
+    numbers = s.range(MANY)
+    for _ in range(2):
+        puts = s.build(_job(at) for at in numbers)
+        s.build(jobs.FailJob(put.job, 0, force=True) for put in puts)
+    s.send(_job(at, at_ms=LONG) for at in numbers[::2])
+    s.build(_job(at) for at in numbers[::2])
+    s.send([jobs.RetryJobs("t", "failed", tuple(put.job for put in puts[: limits.JOB_IDS_MAX]))])
+    s.send([jobs.KickTube("t", MANY)])
+    s.build([jobs.RetryJobs("t")] * (1 + len(numbers) // 50))
+    s.send(repeat(jobs.RetryJobs("t")), "with only blocked jobs")
+
+
+@case()
 def suspects(s: State) -> None:
     total = len(s.range(MANY))
     s.build([jobs.PutJob("t", b"", ttr_ms=HOUR, retry=jobs.Retry(2))] * total)

@@ -10,7 +10,9 @@ import (
 // RetryJobs makes the selected jobs ready now, and returns their number, also after an error. Without
 // a State, it takes failed and retrying jobs, and delayed ones only by their ID.
 //
-// It first lists all jobs, and skips those whose state has changed since then.
+// It first lists all jobs, and skips those whose state has changed since then. A failed job stays
+// failed while another unfinished job has its key. This is logged as a warning, and [api.JobView] has
+// the other job as BlockedBy.
 func (c *Client) RetryJobs(ctx context.Context, selector api.ListJobIds) (int64, error) {
 	states := "failed,retrying"
 	if selector.ID != nil {
@@ -21,6 +23,10 @@ func (c *Client) RetryJobs(ctx context.Context, selector api.ListJobIds) (int64,
 		result, err := Call(ctx, c, api.RetryJobs{Tube: selector.Tube, State: jobs.State, IDs: &jobs.IDs})
 		if err != nil {
 			return 0, 0, err
+		}
+		if blocked := result.Blocked; len(blocked) > 0 {
+			c.config.Logger.Warn("coterie: a job stays failed, because another job has its key", "tube", selector.Tube,
+				"job", blocked[0].Job, "blocked_by", blocked[0].BlockedBy, "more", len(blocked)-1)
 		}
 		return result.Retried, result.Left, nil
 	})

@@ -112,3 +112,12 @@ async def test_ambiguous_arguments_are_refused(tube: Any) -> None:
     ):
         with pytest.raises((TypeError, ValueError), match=text):
             await call
+
+
+async def test_a_retry_names_the_job_that_has_the_key_of_a_failed_one(
+    tube: AsyncTube, caplog: pytest.LogCaptureFixture
+) -> None:
+    await tube.put("again", key="order/4711")
+    assert await tube.retry() == 2
+    assert "job 1 stays failed, because job 6 has its key" in caplog.text
+    assert [(job.job, job.blocked_by) for job in await tube.jobs(state="failed")] == [(1, 6)]

@@ -13,7 +13,16 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from coterie.api.jobs import JobView, PutJob, Rate, ReserveJobs, Retry
+from coterie.api.jobs import (
+    BlockedJob,
+    JobsRetried,
+    JobView,
+    PutJob,
+    Rate,
+    ReserveJobs,
+    Retry,
+    RetryJobs,
+)
 from coterie.api.locks import AcquireLock
 from coterie.api.rooms import JoinRoom
 from coterie.cli.admin.backup import verify
@@ -123,6 +132,15 @@ def test_jobs_have_their_times_and_keep_their_order(drive: Drive) -> None:
         b"new",
         b"dated",
     ]
+
+
+def test_a_failed_job_whose_key_is_taken_stays_failed(drive: Drive) -> None:
+    jobs = jobs_by_body(drive)
+    blocked = BlockedJob(jobs[b"failed"].job, jobs[b"has its key"].job)
+    assert drive.one(RetryJobs("mail", "failed")) == JobsRetried("mail", 0, 0, (blocked,))
+    assert drive.one(RetryJobs("mail"), key="retried", fingerprint=b"f") == JobsRetried(
+        "mail", 1, 0
+    )
 
 
 def test_tasks(drive: Drive) -> None:

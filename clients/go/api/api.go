@@ -226,7 +226,7 @@ func (p payload) MarshalJSON() ([]byte, error) {
 	return json.Marshal(p.value)
 }
 
-// idList encodes a nil slice as an empty list, because null would select all jobs.
+// idList encodes a nil slice as an empty list, because the cluster refuses null.
 type idList []int64
 
 func (l idList) MarshalJSON() ([]byte, error) { return json.Marshal(append([]int64{}, l...)) }

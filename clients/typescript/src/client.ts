@@ -3,6 +3,7 @@ import type { JobPut, JobSelection, TaskSchedule, TasksPut, WatchEvent } from ".
 import { ClosedError, LostError, messageOf, UnavailableError } from "./errors.js";
 import type { Held } from "./lease.js";
 import {
+  checkSelector,
   type Operation,
   operation,
   type OperationName,
@@ -204,10 +205,12 @@ export class Client implements AsyncDisposable {
   /**
    * Make the selected jobs ready now, and return their number. Without a `state`, it takes failed and retrying jobs, and
    * delayed ones only by their `id`. It first lists all jobs, and skips those whose state has changed since then.
+   * A failed job stays failed while another unfinished job has its key. This is reported to `onError`, and `listJobs`
+   * shows the other job as `blocked_by`.
    */
   async retryJobs(selector: JobSelector, options: ChangeJobsOptions = {}): Promise<number> {
-    const state = selector.state ?? (selector.id ? "failed,retrying,delayed" : "failed,retrying");
-    return this.#changeJobs("retryJobs", { ...selector, state }, options);
+    const state = selector.id ? "failed,retrying,delayed" : "failed,retrying";
+    return this.#changeJobs("retryJobs", { state, ...selector }, options);
   }
 
   /**
@@ -324,6 +327,7 @@ export class Client implements AsyncDisposable {
     options: ChangeJobsOptions,
   ): Promise<number> {
     checkOptions("retryJobs and purgeJobs", options);
+    checkSelector(selector);
     // List first, because a retried job can fail again, and would then be on a later page.
     const selections: JobSelection[] = [];
     let after: string | undefined;
@@ -338,6 +342,12 @@ export class Client implements AsyncDisposable {
         const result = await this.call(name, { tube: selector.tube, state, ids: ids.slice(-left) }, options);
         total += "retried" in result ? result.retried : result.purged;
         left = result.left;
+        const [first, ...more] = "blocked" in result ? result.blocked : [];
+        if (first) {
+          const others = more.length > 0 ? `, like ${more.length} more` : "";
+          const cause = new Error(`job ${first.blocked_by} has its key`);
+          this.#connection.report(`job ${first.job} of "${selector.tube}" stays failed${others}`, cause);
+        }
       }
     }
     return total;

@@ -38,6 +38,7 @@ export function operation<Name extends OperationName>(
   if (!Object.hasOwn(routes, name)) throw new TypeError(`unknown operation "${name}"; see /openapi.json`);
   const route: { call: string; query?: string[]; body?: boolean; renews?: boolean; urgent?: boolean } =
     routes[name];
+  if (name === "purgeTube" || name === "retryJobs") checkSelector(request);
   const members = new Map<string, unknown>(
     Object.entries(request).filter(([, value]) => value !== undefined),
   );
@@ -110,4 +111,11 @@ export function fromPayload(payload: unknown): unknown {
 
 function isBytes(value: unknown): value is { base64: string } {
   return typeof value === "object" && value !== null && "base64" in value && Object.keys(value).length === 1;
+}
+
+/** Refuse an undefined member of a selector. It would be left out, and the request would then change all jobs. */
+export function checkSelector(selector: object): void {
+  for (const [member, value] of Object.entries(selector))
+    if (value === undefined)
+      throw new TypeError(`${member} is undefined; leave it out to select jobs with any ${member}`);
 }

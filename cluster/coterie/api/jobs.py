@@ -265,7 +265,7 @@ class ReserveJob(Command, frozen=True, tag=82):
     """Reserve this job unless it is reserved or finished.
 
     The pause, the group limit and the rate of its tube do not prevent this. With a session, the
-    reservation ends when the session does.
+    reservation ends when the session does. A failed job is refused while another job has its key.
     """
 
     adds: ClassVar[str] = "reservations"
@@ -415,6 +415,7 @@ class PurgeTube(Command, frozen=True, tag=94):
     """
 
     verb: ClassVar[Verb] = "admin"
+    selectors: ClassVar[tuple[str, ...]] = ("state", "ids")
 
     tube: Name
     state: Annotated[AnyState, Meta(description="only jobs in this state")] | None = None
@@ -459,7 +460,10 @@ class RetryJobs(Command, frozen=True, tag=96):
 
     A delayed job is included only if its id or its state is named. With both `state` and `ids`, jobs that are no
     longer in that state are skipped. With only `ids`, an unknown id is an error, and nothing is retried.
+    A failed job stays failed while another unfinished job has its key.
     """
+
+    selectors: ClassVar[tuple[str, ...]] = ("state", "ids")
 
     tube: Name
     state: Annotated[RetriedState, Meta(description="only jobs in this state")] | None = None
@@ -872,12 +876,23 @@ class TubeSet(Outcome, frozen=True, tag=96):
     failed_blocks_group: bool = True
 
 
+class BlockedJob(Value, frozen=True):
+    """A job that stays failed, because the unfinished job `blocked_by` has its key."""
+
+    job: JobId
+    blocked_by: JobId
+
+
 class JobsRetried(Outcome, frozen=True, tag=97):
-    """`retried` jobs are ready again. If some are `left`, repeat the request, with the last `left` ids if it had any."""
+    """`retried` jobs are ready again. If some are `left`, repeat the request, with the last `left` ids if it had any.
+
+    The `blocked` jobs do not count as `left`. Without `ids`, only the last response has them, and at most 100.
+    """
 
     tube: str
     retried: int
     left: int
+    blocked: tuple[BlockedJob, ...] = ()
 
 
 class JobView(msgspec.Struct, frozen=True):
@@ -889,7 +904,8 @@ class JobView(msgspec.Struct, frozen=True):
     `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
     `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
-    since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`: its workers keep
+    since 1970. `blocked_by`: the job of its group that a ready job waits for, or the job that has the key of a
+    failed one, which therefore cannot be retried. `suspect`: its workers keep
     dying, so it waits for a worker that has no other suspect. `created_at_ms`: when it was put. `due_at_ms`: its
     date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
     """
@@ -1201,6 +1217,7 @@ OPERATIONS = (
         OneReserved,
         JobNotFound,
         JobReserved,
+        DuplicateKey,
         QueueFull,
         Revoked,
     ),

@@ -36,6 +36,7 @@ class Revoke(Command, frozen=True):
 
     verb: ClassVar[Verb] = "admin"
     kind: ClassVar[str]
+    selectors: ClassVar[tuple[str, ...]] = ("token", "ticket", "task")
 
     name: Name
     token: OneGrant | None = None

@@ -43,6 +43,7 @@ from coterie.client.rpc.job_selection import (
     change_jobs,
     checked_id,
     checked_text,
+    describe_blocked,
     find_ids,
     find_jobs,
     purge_jobs,
@@ -59,6 +60,7 @@ from coterie.client.rpc.payloads import (
 from coterie.client.rpc.process_name import worker_name
 from coterie.client.rpc.requests import ApiRequest, Operation, rate_setting, setting
 from coterie.client.rpc.responses import (
+    BlockedJob,
     FailureGroup,
     JobMoved,
     JobPut,
@@ -473,7 +475,8 @@ class AsyncTube(BaseObject):
         """Make failed and retrying jobs ready now, and return how many. The arguments are those of `jobs`.
 
         A delayed job is included only if `ids` or `state` names it. Jobs that change their state in the
-        meantime are skipped.
+        meantime are skipped. A failed job stays failed while another unfinished job has its key. This is logged as a
+        warning, and `jobs` shows the other job as `blocked_by`.
 
         Raises:
             JobNotFound: one of the `ids` is not a job of this tube. No job was retried.
@@ -488,7 +491,12 @@ class AsyncTube(BaseObject):
         selector = Selector(self.name, ids, state, key=key, name=name, error=error, search=search)
         selector.restrict_to_retry()
         found = await self._send_all(find_ids(selector))
-        return await self._send_all(change_jobs("retry", self.name, found))
+        blocked: list[BlockedJob] = []
+        steps = change_jobs("retry", self.name, found, on_blocked=blocked.append)
+        retried = await self._send_all(steps)
+        if blocked:
+            LOG.warning('tube "%s": %s', self.name, describe_blocked(blocked))
+        return retried
 
     async def _send_all(self, steps: Steps[T]) -> T:
         response = None

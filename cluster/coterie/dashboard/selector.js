@@ -132,6 +132,8 @@ function changeAll(verb, selector, label) {
     async run(send) {
       const total = sizeOf(selections);
       let changed = 0;
+      /** @type {Api.BlockedJob[]} */
+      const blocked = [];
       const progress = () => `${done} ${number(changed)} of ${count(total, "job")}`;
       for (const { state, ids } of selections) {
         for (let left = ids.length; left;) {
@@ -141,10 +143,12 @@ function changeAll(verb, selector, label) {
             throw error;
           });
           changed += response[done];
+          blocked.push(...(response.blocked ?? []));
           left = response.left;
         }
       }
       forgetSearch();
+      if (blocked.length) return sentence(`${progress()}; ${describeBlocked(blocked)}`);
       return sentence(
         changed < total
           ? `${progress()}; the others had changed their state`
@@ -153,6 +157,14 @@ function changeAll(verb, selector, label) {
     },
   });
 }
+
+/**
+ * Return why the first of these jobs was not retried.
+ * @param {Api.BlockedJob[]} blocked
+ */
+export const describeBlocked = ([first, ...more]) =>
+  `job #${first.job} stays failed, because job #${first.blocked_by} has its key` +
+  (more.length ? `; so do ${number(more.length)} more` : "");
 
 /** @param {Api.JobSelection[]} selections */
 const sizeOf = (selections) => selections.reduce((sum, { ids }) => sum + ids.length, 0);

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from coterie.api.batch import Batched, BatchRefused
-from coterie.api.jobs import OneReserved, Reserved
+from coterie.api.jobs import JobsRetried, OneReserved, Reserved
 from coterie.machine.primitives.jobs.tubes import DELAYED, RESERVED
 
 Fields: TypeAlias = list[Any]
@@ -99,6 +99,8 @@ class _Jobs:
         if _is_a(outcome, Reserved, OneReserved):
             for reservation in outcome[1] if _is_a(outcome, Reserved) else outcome[1:]:
                 reservation.extend(self._reserved.get(reservation[0], (0, 0)))
+        elif _is_a(outcome, JobsRetried):
+            outcome.append([])
 
     def _convert_job(self, job: Fields) -> None:
         delay_ms, _, created_ms, due_ms, state, _, at_ms, history = job[6:14]

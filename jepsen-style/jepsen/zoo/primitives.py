@@ -398,6 +398,11 @@ def _retried_jobs_dropped() -> Off:
     return replaced(JobStore, retry=careless)
 
 
+def _retry_ignores_keys() -> Off:
+    """A failed job is retried although another job has its key."""
+    return replaced(Job, key_holder=None)
+
+
 def _two_jobs_per_slot() -> Off:
     """A slot of a schedule puts its job twice."""
     put_for = Jobs.put_for
@@ -806,6 +811,13 @@ PLANTS: Final = (
         "jobs",
         _retried_jobs_dropped,
         Simulated(frozenset({"jobs"}), "mixed", "jobs", seconds=_SECONDS),
+    ),
+    Plant(
+        "jobs-retry-key",
+        "a failed job is retried although another job has its key",
+        "jobs",
+        _retry_ignores_keys,
+        Simulated(frozenset({"one job per key"}), "mixed", "jobs", seconds=_SECONDS),
     ),
     Plant(
         "jobs-slot",

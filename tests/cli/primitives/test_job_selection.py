@@ -111,3 +111,14 @@ def test_only_a_terminal_gets_a_short_list(shell: Shell, monkeypatch: pytest.Mon
     )
     lines = shell.line("coterie jobs list mail --state ready").out.splitlines()
     assert (sum("ready" in line for line in lines), "--limit" in lines[-1]) == (100, True)
+
+
+def test_a_retry_names_the_job_that_has_the_key_of_a_failed_one(shell: Shell) -> None:
+    shell.line("coterie jobs put orders first --job-key order-4711")
+    shell.line("coterie jobs fail 5 --force")
+    shell.line("coterie jobs put orders again --job-key order-4711")
+    ran = shell.line("coterie jobs retry orders")
+    assert (ran.code, ran.out) == (1, "orders\t0\n")
+    assert "job 5 stays failed, because job 6 has its key" in ran.err
+    assert "Skipped" not in ran.err
+    assert "failed, blocked by 6" in shell.line("coterie jobs list orders -o table").out

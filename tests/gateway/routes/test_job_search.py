@@ -152,3 +152,34 @@ async def test_the_ids_that_are_left_are_the_last_ones(api: Api) -> None:
             left = (await api.post("/v1/tubes/mail/retry", body)).body["left"]
             requests += 1
     assert ((await api.get("/v1/tubes/mail")).body["ready"], requests > 2) == (600, True)
+
+
+@pytest.mark.parametrize(
+    ("path", "member"),
+    [
+        ("tubes/mail/purge", "ids"),
+        ("tubes/mail/purge", "state"),
+        ("tubes/mail/retry", "ids"),
+        ("tubes/mail/retry", "state"),
+        ("semaphores/gpus/revoke", "token"),
+        ("resources/lab/revoke", "ticket"),
+        ("pools/shards/revoke", "task"),
+    ],
+)
+async def test_null_does_not_select_everything(shop: Api, path: str, member: str) -> None:
+    got = await shop.post(f"/v1/{path}", {member: None})
+    assert (got.code, member in got.body["detail"]) == ("bad_request", True)
+    assert await state(shop, FAILED) == "failed"
+
+
+async def test_null_does_not_select_everything_in_a_batch(shop: Api) -> None:
+    await shop.post("/v1/batch", {"commands": [{"call": "purgeTube", "tube": "mail", "ids": None}]})
+    assert await state(shop, FAILED) == "failed"
+
+
+async def test_a_retry_names_the_job_that_has_the_key(shop: Api) -> None:
+    other = await put(shop, key="order-4711")
+    got = await shop.post("/v1/tubes/mail/retry", {})
+    assert (got.body["retried"], got.body["left"]) == (3, 0)
+    assert got.body["blocked"] == [{"job": FAILED, "blocked_by": other}]
+    assert (await shop.post(f"/v1/jobs/{FAILED}/reserve", {})).code == "duplicate_key"

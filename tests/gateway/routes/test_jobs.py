@@ -77,6 +77,8 @@ async def test_put_reserve_and_delete_a_job(any_api: Api) -> None:
         "keep_ms": 0,
         "name": None,
         "max_failures": 25,
+        "created_at_ms": ANY,
+        "due_at_ms": taken["created_at_ms"],
     }
     got = await act(any_api, job, "delete", token=taken["token"])
     assert (got.status, got.body) == (200, {"job": job, "tube": "mail", "state": "deleted"})
@@ -166,7 +168,7 @@ async def test_release_fail_and_retry_a_job(any_api: Api) -> None:
     assert taken["priority"] == 3
     assert (await act(any_api, job, "fail", token=taken["token"])).body["state"] == "failed"
     got = await any_api.post("/v1/tubes/mail/retry", {})
-    assert got.body == {"tube": "mail", "retried": 1, "left": 0}
+    assert got.body == {"tube": "mail", "retried": 1, "left": 0, "blocked": []}
     assert await state(any_api, job) == "ready"
 
 
@@ -331,7 +333,10 @@ async def test_show_a_job(any_api: Api) -> None:
     await any_api.advance(1_000)
     await reserve(any_api, session=session)
     await any_api.advance(500)
-    assert (await any_api.get(f"/v1/jobs/{job}")).body == {
+    shown = (await any_api.get(f"/v1/jobs/{job}")).body
+    assert shown == {
+        "created_at_ms": ANY,
+        "due_at_ms": shown["created_at_ms"] + 1_000,
         "group": None,
         "keep_ms": 0,
         "traceback": None,

@@ -11,6 +11,7 @@ from coterie.api.failures import MESSAGES, Failure, LastError, with_message
 from coterie.api.jobs import (
     LISTED_STATES,
     STATES,
+    BlockedJob,
     CancelJob,
     CancelKey,
     Cancelled,
@@ -245,7 +246,9 @@ class JobTables(PrimitiveModel):
         return mostly or sum(count >= 5 for count in counts) >= 10
 
     def blocker(self, job: ModelJob) -> int | None:
-        """Return the job that a ready job waits for."""
+        """Return the job that a ready job waits for, or that has the key of a failed one."""
+        if job.state == "failed" and job.key and (holder := self.job_of(job.tube, job.key)):
+            return holder.id
         if job.state != "ready" or not job.group:
             return None
         limit = self.tubes[job.tube].settings.group_limit or 0
@@ -580,14 +583,18 @@ class JobModel(JobTables):
         self.enqueue(job, 0)
         job.state, job.at = "failed", self.given_up
 
-    def regain_key(self, job: ModelJob) -> None:
-        """Let a job that is about to run again lose its key if another job has it."""
-        if job.key and job.state == "failed" and self.job_of(job.tube, job.key):
-            job.key = None
+    def retriable(self, name: str) -> list[ModelJob]:
+        """Return the failed jobs that a retry without ids takes: of several with a free key, the newest."""
+        failed = self.ordered(name, "failed")
+        return [
+            job
+            for job in failed
+            if not self.blocker(job)
+            and not (job.key and any(one.key == job.key and one.id > job.id for one in failed))
+        ]
 
     def retry(self, job: ModelJob) -> None:
         """Make a job ready by hand."""
-        self.regain_key(job)
         self.start_early(job)
         job.manual_retries, job.recent_failures, job.deaths = job.manual_retries + 1, 0, 0
         self.enqueue(job, 0)
@@ -597,7 +604,6 @@ class JobModel(JobTables):
     ) -> Reservation:
         """Reserve a job."""
         others = [] if is_front else self.jobs_of(session)
-        self.regain_key(job)
         self.start_early(job)
         job.is_front, job.is_shared, job.started_ms = is_front, False, self.wall_ms
         for one in [*others, job] if others else ():
@@ -723,7 +729,8 @@ class JobModel(JobTables):
             return self.retry_or_purge(command, freed)
         if isinstance(command, KickTube):
             name = command.tube
-            line = self.ordered(name, "failed") or self.ordered(name, *TIMED)
+            has_failed = self.ordered(name, "failed")
+            line = self.retriable(name) if has_failed else self.ordered(name, *TIMED)
             kicked = line[: command.bound]
             for job in kicked:
                 self.retry(job)
@@ -870,6 +877,8 @@ class JobModel(JobTables):
             return JobNotFound(command.job)
         if job.state == "reserved":
             return self.taken(job)
+        if job.state == "failed" and (holder := self.job(self.blocker(job) or 0)):
+            return DuplicateKey(job.tube, job.key, holder.id, holder.state)
         if isinstance(command, ReserveJob):
             return OneReserved(self.reserve(job, session, None, command.is_front))
         was_ready = job.state == "ready"
@@ -991,6 +1000,14 @@ class JobModel(JobTables):
                 [command.state] if command.state else ["failed", "retrying"] if is_retry else STATES
             )
             found = [job for state in states for job in self.ordered(name, state)]
+            if is_retry:
+                # The blocked jobs are named last.
+                others = [
+                    job
+                    for job in found
+                    if job.state == "failed" and job not in self.retriable(name)
+                ]
+                found = [job for job in found if job not in others] + others
         else:
             known = {job.id: job for job in self.ordered(name, *LISTED_STATES)}
             if not command.state and (unknown := [id for id in command.ids if id not in known]):
@@ -1002,12 +1019,15 @@ class JobModel(JobTables):
                 if is_retry
                 else LISTED_STATES
             )
-            found = [
-                known[id]
-                for id in dict.fromkeys(command.ids)
-                if id in known and known[id].state in states
-            ]
+            found = [known[id] for id in command.ids if id in known]
+        changed, blocked = set(), []
         for job in found:
+            if job.state not in states or job.id in changed:
+                continue
+            if is_retry and job.state == "failed" and (holder := self.blocker(job)):
+                blocked.append(BlockedJob(job.id, holder))
+                continue
+            changed.add(job.id)
             if is_retry:
                 self.retry(job)
                 freed.append(name)
@@ -1015,7 +1035,9 @@ class JobModel(JobTables):
                 self.finished.remove(job)
             else:
                 self.remove(job, freed)
-        return (JobsRetried if is_retry else TubePurged)(name, len(found), 0)
+        if is_retry:
+            return JobsRetried(name, len(changed), 0, tuple(blocked))
+        return TubePurged(name, len(changed), 0)
 
     def pause(self, command: PauseTube, freed: list[str]) -> Outcome:
         """Pause or resume a tube."""

@@ -139,7 +139,8 @@ class TestFailedJobs:
         drive.one(again)
         refusal = drive.one(put(key="k"))
         assert isinstance(refusal, DuplicateKey)
-        assert (seen(drive, 1).key, refusal.job) == ((None, 2) if is_taken else ("k", 1))
+        assert (seen(drive, 1).key, refusal.job) == ("k", 2 if is_taken else 1)
+        assert (seen(drive, 1).state == "failed") == is_taken
 
     def test_a_replacement_ends_it_and_frees_its_group(self, drive: Drive) -> None:
         drive.ask(SetTube("mail", 1), FailJob(*held(drive, key="k", group="ann")))

@@ -187,6 +187,8 @@ def _body_of(command: type[Command], path: str) -> type[Body]:
             fields.append((name, kind) if field.required else (name, kind | None, None))
         elif name == "session" and command.may_open_session:
             fields.append((name, kind | None, None))
+        elif name in command.selectors:
+            fields.append((name, without_none(kind), msgspec.UNSET))
         else:
             fields.append((name, kind) if field.required else (name, kind, field.default))
     if _acquires_hold(command):

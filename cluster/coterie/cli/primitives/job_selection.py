@@ -27,6 +27,7 @@ from coterie.client.rpc.job_selection import (
     Selector,
     Steps,
     change_jobs,
+    describe_blocked,
     find_ids,
     purge_jobs,
 )
@@ -34,6 +35,7 @@ from coterie.client.rpc.result_ids import KeyedJob, job_in
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
+    from coterie.client.rpc.responses import BlockedJob
 
 T = TypeVar("T")
 
@@ -176,9 +178,15 @@ def _change(
         )
         if not click.confirm(question, err=True):
             exit_with(exits.REFUSED)
+    blocked: list[BlockedJob] = []
     with progress_bar(action) as progress:
-        changed = _send_all(client, change_jobs(action, tube, found, progress))
-    if skipped := len(found) - changed:
+        changed = _send_all(client, change_jobs(action, tube, found, progress, blocked.append))
+    if blocked:
+        echo_err(
+            f"Not retried: {describe_blocked(blocked)}.\n"
+            f"If the other job replaces it, run: coterie jobs cancel {blocked[0].job}"
+        )
+    if skipped := len(found) - changed - len(blocked):
         echo_err(
             f"Skipped {skipped:,} of {len(found):,} selected jobs, whose state has changed. To include them, run the command again."
         )

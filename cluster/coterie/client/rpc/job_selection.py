@@ -9,7 +9,7 @@ decoded responses.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Literal, TypeAlias, TypeVar, get_args
 
 import msgspec
@@ -19,7 +19,7 @@ from coterie.api.limits import JOB_IDS_MAX
 from coterie.api.schema.operations import PAGE_MAX
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import ApiRequest
-from coterie.client.rpc.responses import JobView
+from coterie.client.rpc.responses import BlockedJob, JobView
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[ApiRequest[Any], Any, T]
@@ -28,6 +28,8 @@ Progress: TypeAlias = Callable[[int, int], None]
 
 ANY: Any = msgspec.UNSET
 """The default of each part of a selector. It is not None, so that `purge(key=job.key)` cannot delete all jobs."""
+
+_BLOCKED_NAMED = 10
 
 RETRIED_STATES: tuple[str, ...] = get_args(RetriedState)
 
@@ -129,8 +131,13 @@ def change_jobs(
     tube: str,
     found: Mapping[int, str],
     progress: Progress = lambda *_: None,
+    on_blocked: Callable[[BlockedJob], object] = lambda _: None,
 ) -> Steps[int]:
-    """Retry or purge the jobs of `find_ids` that are still in their state, and return how many."""
+    """Retry or purge the jobs of `find_ids` that are still in their state, and return how many.
+
+    Args:
+        on_blocked: called for each job that stays failed, because another job has its key.
+    """
     operation = operations.retry_jobs if action == "retry" else operations.purge_tube
     changed = handled = 0
     for state in dict.fromkeys(found.values()):
@@ -138,10 +145,22 @@ def change_jobs(
         while some := ids[at : at + JOB_IDS_MAX]:
             response = yield operation(tube, state=state, ids=some)
             changed += response.retried if action == "retry" else response.purged
+            for blocked in response.blocked if action == "retry" else ():
+                on_blocked(blocked)
             at += len(some) - response.left
             progress(handled + at, len(found))
         handled += at
     return changed
+
+
+def describe_blocked(blocked: Sequence[BlockedJob]) -> str:
+    """Return a message that names the first of these jobs, each with the job that has its key."""
+    named = [
+        f"job {one.job} stays failed, because job {one.blocked_by} has its key"
+        for one in blocked[:_BLOCKED_NAMED]
+    ]
+    more = len(blocked) - len(named)
+    return "; ".join(named) + (f"; so do {more:,} more" if more else "")
 
 
 def purge_jobs(selector: Selector, progress: Progress = lambda *_: None) -> Steps[int]:

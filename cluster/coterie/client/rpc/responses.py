@@ -683,7 +683,8 @@ class JobView(Result, frozen=True, kw_only=True):
     `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
     `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
-    since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`: its workers keep
+    since 1970. `blocked_by`: the job of its group that a ready job waits for, or the job that has the key of a
+    failed one, which therefore cannot be retried. `suspect`: its workers keep
     dying, so it waits for a worker that has no other suspect. `created_at_ms`: when it was put. `due_at_ms`: its
     date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
     """
@@ -782,12 +783,23 @@ class TubePurged(Result, frozen=True, kw_only=True):
     left: int
 
 
+class BlockedJob(Result, frozen=True, kw_only=True):
+    """A job that stays failed, because the unfinished job `blocked_by` has its key."""
+
+    job: int
+    blocked_by: int
+
+
 class JobsRetried(Result, frozen=True, kw_only=True):
-    """`retried` jobs are ready again. If some are `left`, repeat the request, with the last `left` ids if it had any."""
+    """`retried` jobs are ready again. If some are `left`, repeat the request, with the last `left` ids if it had any.
+
+    The `blocked` jobs do not count as `left`. Without `ids`, only the last response has them, and at most 100.
+    """
 
     tube: str
     retried: int
     left: int
+    blocked: list[BlockedJob]
 
 
 class Rate(Result, frozen=True, kw_only=True):

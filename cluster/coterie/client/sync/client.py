@@ -2214,7 +2214,8 @@ class Tube(TubeMixin):
         """Make failed and retrying jobs ready now, and return how many. The arguments are those of `jobs`.
 
         A delayed job is included only if `ids` or `state` names it. Jobs that change their state in the
-        meantime are skipped.
+        meantime are skipped. A failed job stays failed while another unfinished job has its key. This is logged as a
+        warning, and `jobs` shows the other job as `blocked_by`.
 
         Raises:
             JobNotFound: one of the `ids` is not a job of this tube. No job was retried.

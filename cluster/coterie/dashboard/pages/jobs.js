@@ -11,6 +11,7 @@ import {
   RETRIED_STATES,
   conditionsOf,
   describe,
+  describeBlocked,
   findJobId,
   purgeAll,
   retryAll,
@@ -308,7 +309,13 @@ const stateOf = ({ state, suspect, session, worker, time_left_ms, blocked_by }) 
   badge(state, TONES[state]),
   suspect && [" ", badge("suspect", "warning")],
   small(session ? ["by ", client(session)] : worker && `by ${worker}`),
-  small(blocked_by && ["blocked by ", link(`#${blocked_by}`, "job", { id: blocked_by }), " of its group"]),
+  small(
+    blocked_by && [
+      "blocked by ",
+      link(`#${blocked_by}`, "job", { id: blocked_by }),
+      state === "failed" ? ", which has its key" : " of its group",
+    ],
+  ),
   small(time_left_ms && `${duration(time_left_ms)} left`),
 ];
 
@@ -370,10 +377,11 @@ function retry(job) {
  * @param {(job: Api.JobView) => object} commandFor
  */
 async function failuresOf(send, jobs, commandFor) {
-  /** @type {{answers: {body: {detail?: string, cancelled?: boolean, retried?: number, state?: string}}[]}} */
+  /** @type {{answers: {body: {detail?: string, cancelled?: boolean, retried?: number, blocked?: Api.BlockedJob[], state?: string}}[]}} */
   const { answers } = await send("POST /v1/batch", {}, { commands: jobs.map(commandFor) });
   return answers.flatMap(({ body }, at) => {
     if (body.detail) return body.detail;
+    if (body.blocked?.length) return describeBlocked(body.blocked);
     const hadEffect = body.cancelled ?? body.retried;
     return hadEffect ? [] : `job ${jobs[at].job} is already ${body.state ?? "reserved, retried or deleted"}`;
   });

@@ -139,6 +139,7 @@ def command_maker(command: type[Command], path: str) -> Make:
     checked = [(at, one) for at, one in enumerate(sources) if one.check is not None]
     in_path = [(at, one.member, one.check) for at, one in checked if one.is_in_path]
     in_body = [(at, one) for at, one in checked if not one.is_in_path]
+    selectors = [at for at, member in enumerate(members) if member in command.selectors]
     wait = members.index("wait") if "wait" in members else None
 
     def make(request: ParsedRequest) -> Command:
@@ -146,6 +147,9 @@ def command_maker(command: type[Command], path: str) -> Make:
         values = [*read_body(body)[:count]]
         if may_open_session and (body.session is None or body.ttl is not None):
             values[0], _ = session_or_ttl(body)
+        for at in selectors:
+            if values[at] is msgspec.UNSET:
+                values[at] = None
         for at, member, check in in_path:
             values[at] = check(request.path[member], member)
         for at, source in in_body:

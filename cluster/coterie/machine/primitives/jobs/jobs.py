@@ -8,7 +8,8 @@ is ready again: delivery is at least once. A cancelled job was not reserved, and
 
 An attempt fails if its worker reports an error, exceeds the TTR, or lets its session expire. The job
 counts these failures and keeps the last error. It is *retrying* during its backoff. After too many failures
-(`failures.py`), or on request, it is given up: it is *failed* until it is retried by hand or deleted.
+(`failures.py`), or on request, it is given up: it is *failed* until it is retried by hand or deleted. It frees its
+key, and cannot be retried while another job has that key.
 A release without an error, or a closed session, is not a failure.
 
 Among jobs of the same priority, the groups of a tube take turns (`tubes.Groups`). A tube can limit the
@@ -22,8 +23,9 @@ Source: beanstalkd's protocol.txt; goyaad for cancelling and keys; Oban and Rive
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import chain, islice
 from typing import get_args
 
 from msgspec.structs import asdict, replace
@@ -33,6 +35,7 @@ from coterie.api.failures import SESSION_EXPIRED
 from coterie.api.jobs import (
     LISTED_STATES,
     STATES,
+    BlockedJob,
     CancelJob,
     CancelKey,
     Cancelled,
@@ -101,6 +104,14 @@ from coterie.machine.primitives.jobs.views import JobViews, state_of
 from coterie.machine.primitives.jobs.workers import key_of
 
 _NOTHING = Reserved(())
+
+
+@dataclass(slots=True)
+class _Selection:
+    """The jobs of a retry or a purge, and how many of them it has not examined yet."""
+
+    ids: Iterator[int]
+    left: int
 
 
 class Jobs(WallTimePrimitive):
@@ -260,7 +271,7 @@ class Jobs(WallTimePrimitive):
         session = self._worker(command.session)
         if isinstance(session, Refusal):
             return session
-        if (refusal := self._missing_or_reserved(command)) is not None:
+        if (refusal := self._refuse_start(command)) is not None:
             return refusal
         taker = Taker(self._core.principal, session, command.is_front)
         return OneReserved(self.store.reserve(self.store.jobs[command.job], taker))
@@ -360,7 +371,7 @@ class Jobs(WallTimePrimitive):
 
     def kick(self, command: KickJob, _: RequestId) -> JobKicked | Refusal:
         """Make a failed, retrying or delayed job ready."""
-        if (refusal := self._missing_or_reserved(command)) is not None:
+        if (refusal := self._refuse_start(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
         kicked = job.state != READY
@@ -374,8 +385,8 @@ class Jobs(WallTimePrimitive):
         tube = self.store.tubes.get(name)
         if tube is None:
             return TubeKicked(name, 0)
-        if failed := tube.queues[FAILED]:
-            total, jobs = len(failed), failed.firsts()
+        if tube.queues[FAILED]:
+            total, jobs = self.store.failed.count_retriable(tube), self.store.failed.retriable(tube)
         else:
             total = sum(len(tube.queues[state]) for state in TIMED)
             jobs = iter(tube.first_due, None)
@@ -386,51 +397,64 @@ class Jobs(WallTimePrimitive):
         return TubeKicked(name, kicked, total - kicked)
 
     def retry(self, command: RetryJobs, _: RequestId) -> JobsRetried | Refusal:
-        """Make jobs of a tube ready now."""
-        states = ("failed", "retrying") if command.ids is None else get_args(RetriedState)
-        store = self.store
-        return self._unknown_id(command) or JobsRetried(
-            command.tube,
-            *self._change_some(command, states, lambda id: store.retry(store.jobs[id])),
-        )
+        """Make jobs of a tube ready now, except failed ones whose key another job has."""
+        if (refusal := self._unknown_id(command)) is not None:
+            return refusal
+        store, tube = self.store, self.store.tubes.get(command.tube)
+        if tube is None:
+            return JobsRetried(command.tube, 0, 0)
+        default = ("failed", "retrying") if command.ids is None else get_args(RetriedState)
+        states = default if command.state is None else (command.state,)
+        retried, blocked, selection = 0, [], self._selection(command, states)
+        if takes_all_failed := command.ids is None and "failed" in states:
+            selection = self._selection(command, states[1:])
+            selection.left += store.failed.count_retriable(tube)
+            selection.ids = chain((job.id for job in store.failed.retriable(tube)), selection.ids)
+        for id in self._some(selection, command.tube, states):
+            if (holder := store.jobs[id].key_holder) is None:
+                store.retry(store.jobs[id])
+                retried += 1
+            else:
+                blocked.append(BlockedJob(id, holder))
+        if takes_all_failed and not selection.left:
+            for job in islice(tube.queues[FAILED].after(), limits.BLOCKED_JOBS_NAMED_MAX):
+                self._core.budget.spend(1)
+                if (holder := job.key_holder) is not None:
+                    blocked.append(BlockedJob(job.id, holder))
+        return JobsRetried(command.tube, retried, selection.left, tuple(blocked))
 
     def purge(self, command: PurgeTube, _: RequestId) -> TubePurged | Refusal:
         """Delete jobs of a tube, including reserved ones, whose tokens become stale."""
-        states = STATES if command.ids is None else LISTED_STATES
-        return self._unknown_id(command) or TubePurged(
-            command.tube, *self._change_some(command, states, self.store.purge)
-        )
+        if (refusal := self._unknown_id(command)) is not None:
+            return refusal
+        default = STATES if command.ids is None else LISTED_STATES
+        states = default if command.state is None else (command.state,)
+        purged, selection = 0, self._selection(command, states)
+        for id in self._some(selection, command.tube, states):
+            self.store.purge(id)
+            purged += 1
+        return TubePurged(command.tube, purged, selection.left)
 
-    def _change_some(
-        self, command: RetryJobs | PurgeTube, states: Sequence[str], change: Callable[[int], None]
-    ) -> tuple[int, int]:
-        """Change as many jobs as one request may. Return their number, and the number of jobs or ids that are left.
-
-        Args:
-            states: the states of the jobs to change, unless the command names one.
-            change: takes the job with an id out of its state.
-        """
-        views, tube = self.views, command.tube
-        states = states if command.state is None else (command.state,)
-        if command.ids is None:
-            left = sum(views.count(tube, state) for state in states)
-            ids = self._first_ids(tube, states)
-        else:
-            left, ids = len(command.ids), iter(command.ids)
-        changed = 0
-        for id in self._core.budget.some(ids):
-            self._core.budget.spend(2)
-            left -= 1
-            if (job := views.find(id, tube)) is not None and state_of(job) in states:
-                change(id)
-                changed += 1
-        return changed, left
+    def _selection(self, command: RetryJobs | PurgeTube, states: Sequence[str]) -> _Selection:
+        """Return the ids of a command, or else the jobs of its tube in these states."""
+        if command.ids is not None:
+            return _Selection(iter(command.ids), len(command.ids))
+        total = sum(self.views.count(command.tube, state) for state in states)
+        return _Selection(self._first_ids(command.tube, states), total)
 
     def _first_ids(self, tube: str, states: Sequence[str]) -> Iterator[int]:
         """Yield the id of the first job in these states until there is none. The caller removes each."""
         for state in states:
             while (job := next(self.views.in_state(tube, state), None)) is not None:
                 yield job.id
+
+    def _some(self, selection: _Selection, tube: str, states: Sequence[str]) -> Iterator[int]:
+        """Yield as many selected ids as one request may change, without the jobs that are in other states."""
+        for id in self._core.budget.some(selection.ids):
+            self._core.budget.spend(2)
+            selection.left -= 1
+            if (job := self.views.find(id, tube)) is not None and state_of(job) in states:
+                yield id
 
     def cancel(self, command: CancelJob, _: RequestId) -> Cancelled | Refusal:
         """Delete a job unless it is reserved."""
@@ -723,6 +747,15 @@ class Jobs(WallTimePrimitive):
 
     def _refuse_cancel(self, command: CancelJob) -> Refusal | None:
         return self._in_other_tube(command) or self._missing_or_reserved(command)
+
+    def _refuse_start(self, command: ReserveJob | KickJob) -> Refusal | None:
+        if (refusal := self._missing_or_reserved(command)) is not None:
+            return refusal
+        jobs = self.store.jobs
+        job = jobs[command.job]
+        if (holder := job.key_holder) is None:
+            return None
+        return DuplicateKey(job.tube.name, job.key or "", holder, STATES[jobs[holder].state])
 
     def _in_other_tube(self, command: CancelJob) -> Refusal | None:
         if command.tube is None or self.views.tube_of(command.job) in {None, command.tube}:

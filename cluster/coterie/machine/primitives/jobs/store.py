@@ -30,7 +30,7 @@ from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.primitives.jobs import compat, failures, rates
 from coterie.machine.primitives.jobs.finished import FinishedJobs
-from coterie.machine.primitives.jobs.indexes import FailureIndex, FormerKeys
+from coterie.machine.primitives.jobs.indexes import FailedJobs, FailureIndex
 from coterie.machine.primitives.jobs.order import Order
 from coterie.machine.primitives.jobs.scheduled import ScheduledJobs
 from coterie.machine.primitives.jobs.tubes import (
@@ -87,7 +87,7 @@ class JobStore:
         urgent: ready jobs with a priority below Tube.URGENT_BELOW.
         dates: delayed jobs with a date: (wall time << 64) + id, sorted.
         by_failure: the failed and retrying jobs.
-        failed_keys: the keys that failed jobs had.
+        failed: the failed jobs.
         timers: handlers of deadlines by kind.
     """
 
@@ -111,7 +111,7 @@ class JobStore:
         self.urgent = 0
         self.dates: SortedList[int] = SortedList()
         self.by_failure = FailureIndex()
-        self.failed_keys = FormerKeys()
+        self.failed = FailedJobs(self.jobs)
         self.timers: Mapping[int, Callable[[Any], None]] = {
             JOB_DUE: self._on_due,
             JOB_TTR: self._on_ttr,
@@ -208,7 +208,7 @@ class JobStore:
         """
         if key is None or tube not in self.tubes:
             return None
-        id = self.tubes[tube].job_of(key) or self.failed_keys.newest(tube, key)
+        id = self.tubes[tube].job_of(key) or self.failed.keys.newest(tube, key)
         return None if id is None else self.jobs[id]
 
     def next_id(self, tube: Tube, key: str | None) -> int:
@@ -283,9 +283,6 @@ class JobStore:
     def take_key(self, job: Job) -> None:
         """Let a job continue without its key."""
         self._forget_key(job)
-        self._drop_key(job)
-
-    def _drop_key(self, job: Job) -> None:
         self._weigh(job, -1)
         job.key = None
         self._weigh(job, 1)
@@ -302,14 +299,14 @@ class JobStore:
         self.bytes += sign * job.size
 
     def _claim_key(self, job: Job) -> None:
-        """Give a job its key. If another job has taken it while this one was failed, it continues without."""
+        """Give a job its key, which must be free."""
         tube = job.tube
         if job.key is None:
             return
         if tube.keys is None:
             tube.keys = {}
-        if tube.keys.setdefault(job.key, job.id) != job.id:
-            self._drop_key(job)
+        tube.keys[job.key] = job.id
+        self._count_free_key(tube, job.key, -1)
 
     def _forget_key(self, job: Job) -> None:
         tube = job.tube
@@ -318,6 +315,12 @@ class JobStore:
         del tube.keys[job.key]
         if not tube.keys:
             tube.keys = None
+        self._count_free_key(tube, job.key, 1)
+
+    def _count_free_key(self, tube: Tube, key: str, sign: int) -> None:
+        if self.counts[FAILED] and tube.queues[FAILED]:
+            self.core.budget.left -= INDEX_STEPS // 2
+            self.failed.count_free_key(tube, key, sign)
 
     # Transitions. A job is always in the queue of its state, except during a transition.
 
@@ -374,7 +377,8 @@ class JobStore:
         elif state == READY and job.is_suspect:
             tube.suspects += by
         if state == FAILED:
-            self.failed_keys.count(tube.name, job.key, job.id, by)
+            self.core.budget.left -= INDEX_STEPS
+            self.failed.count(job, by)
         else:
             tube.health.count_job(
                 past.counted_failures + past.deaths, by, is_suspect=job.is_suspect
@@ -417,7 +421,7 @@ class JobStore:
         self.emit("due", job)
 
     def retry(self, job: Job) -> None:
-        """Make a failed, retrying or delayed job ready, with all its attempts available again."""
+        """Make a failed, retrying or delayed job ready, with all its attempts available again. It has no `key_holder`."""
         self.dequeue(job)
         self.order.bring_forward(job)
         past = job.counters

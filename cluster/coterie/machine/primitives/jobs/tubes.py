@@ -230,6 +230,11 @@ class Job(msgspec.Struct, gc=False, eq=False):
         return self.key is not None and self.state != FAILED
 
     @property
+    def key_holder(self) -> int | None:
+        """The id of the job that has taken the key of this failed one, which therefore must not run."""
+        return self.tube.job_of(self.key) if self.state == FAILED and self.key is not None else None
+
+    @property
     def blocks_group(self) -> bool:
         """Whether the rest of its ordered group waits for it. A run that was given up never blocks later runs."""
         past = self.history
@@ -318,10 +323,6 @@ class JobQueue:
         """Return the first job, or None."""
         entries = self._entries
         return self._jobs[entries[0] & ID_MASK] if entries else None
-
-    def firsts(self) -> Iterator[Job]:
-        """Yield the first job until the queue is empty. The caller removes each."""
-        return iter(self.first, None)
 
     def ready_since_ms(self, examined: int) -> int | None:
         """Return the earliest time at which a job became ready, among the first few that matter."""

@@ -81,7 +81,7 @@ class JobViews:
         """Return the id of the job that has a key, or else of the newest failed or finished job that had it."""
         store = self._store
         live = store.tubes[tube].job_of(key) if tube in store.tubes else None
-        former = store.failed_keys.newest(tube, key), store.finished.keys.newest(tube, key)
+        former = store.failed.keys.newest(tube, key), store.finished.keys.newest(tube, key)
         return live or max(filter(None, former), default=None)
 
     def in_state(
@@ -233,7 +233,7 @@ def _view(job: Job, now_ms: int) -> JobView:
         entry=job.entry,
         worker=None if reservation is None else reservation.worker,
         retry=job.retry,
-        blocked_by=None if blocker is None else blocker.id,
+        blocked_by=job.key_holder if blocker is None else blocker.id,
         schedule=job.schedule,
         suspect=job.is_suspect,
     )
