@@ -508,8 +508,8 @@ def failed_jobs_with_taken_keys(s: State) -> None:
     for _ in range(2):
         puts = s.build(_job(at) for at in numbers)
         s.build(jobs.FailJob(put.job, 0, force=True) for put in puts)
-    s.send(_job(at, at_ms=LONG) for at in numbers[::2])
     s.build(_job(at) for at in numbers[::2])
+    s.send(_job(at, at_ms=LONG) for at in numbers[1::4])
     s.send([jobs.RetryJobs("t", "failed", tuple(put.job for put in puts[: limits.JOB_IDS_MAX]))])
     s.send([jobs.KickTube("t", MANY)])
     s.build([jobs.RetryJobs("t")] * (1 + len(numbers) // 50))
@@ -529,6 +529,7 @@ def suspects(s: State) -> None:
     s.build([reserve] * len(s.range(limits.WAITERS_PER_TUBE_MAX)))
     s.send([jobs.PutJob("t", b"")] * 20, "for waiters with a suspect")
     s.send([jobs.DeleteJob(first.jobs[0].job, first.jobs[0].token)], "of a suspect")
+    s.send(repeat(jobs.RetryJobs("t")), "of ready suspects")
 
 
 @case()

@@ -8,13 +8,13 @@ import (
 )
 
 // RetryJobs makes the selected jobs ready now, and returns their number, also after an error. Without
-// a State, it takes failed and retrying jobs, and delayed ones only by their ID.
+// a State, it takes failed and retrying jobs and suspects, and delayed ones only by their ID.
 //
 // It first lists all jobs, and skips those whose state has changed since then. A failed job stays
 // failed while another unfinished job has its key. This is logged as a warning, and [api.JobView] has
 // the other job as BlockedBy.
 func (c *Client) RetryJobs(ctx context.Context, selector api.ListJobIds) (int64, error) {
-	states := "failed,retrying"
+	states := "failed,retrying,suspect"
 	if selector.ID != nil {
 		states += ",delayed"
 	}

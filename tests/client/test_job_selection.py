@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 
 from coterie.api import limits
+from coterie.api.failures import Failure
+from coterie.api.jobs import PutJob, ReleaseJob, ReserveJob, ReserveJobs
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncTube
 from coterie.errors import JobNotFound
@@ -121,3 +123,22 @@ async def test_a_retry_names_the_job_that_has_the_key_of_a_failed_one(
     assert await tube.retry() == 2
     assert "job 1 stays failed, because job 6 has its key" in caplog.text
     assert [(job.job, job.blocked_by) for job in await tube.jobs(state="failed")] == [(1, 6)]
+
+
+@pytest.mark.parametrize(("selector", "retried"), [({}, 3), ({"state": "suspect"}, 2)])
+async def test_a_retry_after_a_rollback_takes_the_suspects(
+    served: ServedNode, client: AsyncClient, selector: Any, retried: int
+) -> None:
+    """Job 1 is a ready suspect, and 2 a retrying one. Job 3 is ready, and 4 is retrying."""
+    node, tube, served.flows = served.node, client.tube("video"), False
+    for ttr_ms in 1_000, 60_000:
+        node.carry_out(PutJob("video", b"", ttr_ms=ttr_ms))
+    for _ in range(2):
+        node.carry_out(ReserveJobs(("video",), limit=2, worker="dies"))
+        node.advance(90_000)
+    await tube.put_many(["healthy", "broken"])
+    token = node.carry_out(ReserveJob(4)).reservation.token
+    node.carry_out(ReleaseJob(4, token, delay_ms=3_600_000, error=Failure("E")))
+    assert await ids_in(tube, state="suspect") == [2, 1]
+    assert await tube.retry(**selector) == retried
+    assert await tube.purge(state="suspect") == 0

@@ -230,7 +230,7 @@ async def test_a_long_run_is_noticed_if_it_stops_its_schedule(
         ({"group_limit": 1}, "put reserve age wait", "job 1 has run for 10m in w"),
         ({"group_limit": 1}, "put retry age wait", 'group "g" waits for job 1, which is retrying'),
         ({"group_limit": 1}, "put age reserve wait", "its groups are at their limit"),
-        ({}, "suspects age age reserve wait", "a worker gets only one suspect at a time"),
+        ({}, "suspects age age reserve wait", "a worker gets only a few suspects at a time"),
     ],
 )
 @pytest.mark.parametrize("tube", NAMES[1:3])

@@ -320,7 +320,7 @@ type RevokeLock struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// only the grant with this token; default: all
-	Token *int64 `json:"token,omitzero"`
+	Token int64 `json:"token,omitzero"`
 	// why, such as "deploy 812"; the holder sees it
 	Reason string `json:"reason,omitzero"`
 	// do not wait for the holder. It may still be working, so there can be two holders until its next
@@ -567,7 +567,7 @@ type RevokeSemaphore struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// only the grant with this token; default: all
-	Token *int64 `json:"token,omitzero"`
+	Token int64 `json:"token,omitzero"`
 	// why, such as "deploy 812"; the holder sees it
 	Reason string `json:"reason,omitzero"`
 	// do not wait for the holder. It may still be working, so there can be two holders until its next
@@ -818,7 +818,7 @@ type RevokeClaim struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// only the grant with this token; default: all
-	Token *int64 `json:"token,omitzero"`
+	Token int64 `json:"token,omitzero"`
 	// why, such as "deploy 812"; the holder sees it
 	Reason string `json:"reason,omitzero"`
 	// do not wait for the holder. It may still be working, so there can be two holders until its next
@@ -1324,8 +1324,8 @@ type ListJobs struct {
 	ID *string `json:"-"`
 	// only the job that has this key, or else the newest failed, done or cancelled job that had it
 	Key *string `json:"-"`
-	// only jobs in these states, separated by commas; default: all except done and cancelled, or all with
-	// an id or a key
+	// only jobs in these states, separated by commas; `suspect`: the retrying and ready suspects; default:
+	// all except done and cancelled, or all with an id or a key
 	State string `json:"-"`
 	// only jobs with this name; empty: without a name
 	Name *string `json:"-"`
@@ -1413,7 +1413,7 @@ func (o ReserveFromTubes) Request() (Request, *Reserved) {
 // finished.
 //
 // The pause, the group limit and the rate of its tube do not prevent this. With a session, the
-// reservation ends when the session does.
+// reservation ends when the session does. A failed job is refused while another job has its key.
 type ReserveJob struct {
 	Job int64 `json:"-"`
 	// optional; see [Request]
@@ -1460,7 +1460,7 @@ func (o DeleteJob) Request() (Request, *JobDeleted) {
 // immediately or later.
 //
 // The attempt counts as failed only if there is an `error`. Then the job is given up if too many have
-// failed.
+// failed. From its fourth release without a delay or an error on, the job is delayed for a second.
 type ReleaseJob struct {
 	Job int64 `json:"-"`
 	// optional; see [Request]
@@ -1573,8 +1573,8 @@ type ListJobIds struct {
 	ID *string `json:"-"`
 	// only the job that has this key, or else the newest failed, done or cancelled job that had it
 	Key *string `json:"-"`
-	// only jobs in these states, separated by commas; default: all except done and cancelled, or all with
-	// an id or a key
+	// only jobs in these states, separated by commas; `suspect`: the retrying and ready suspects; default:
+	// all except done and cancelled, or all with an id or a key
 	State string `json:"-"`
 	// only jobs with this name; empty: without a name
 	Name *string `json:"-"`
@@ -1657,9 +1657,10 @@ func (o PurgeTube) Request() (Request, *TubePurged) {
 // RetryJobs is the operation POST /v1/tubes/{tube}/retry. Make failed and retrying jobs of a tube
 // ready now; repeat it while some are `left`.
 //
-// A delayed job is included only if its id or its state is named. With both `state` and `ids`, jobs
-// that are no longer in that state are skipped. With only `ids`, an unknown id is an error, and
-// nothing is retried.
+// Of the ready jobs, it takes only suspects, which are then ordinary jobs again. A delayed job is
+// included only if its id or its state is named. With both `state` and `ids`, jobs that are no longer
+// in that state are skipped. With only `ids`, an unknown id is an error, and nothing is retried. A
+// failed job stays failed while another unfinished job has its key.
 type RetryJobs struct {
 	Tube string `json:"-"`
 	// optional; see [Request]
@@ -1957,7 +1958,7 @@ type RevokeTasks struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// only the grant with this token; default: all
-	Token *int64 `json:"token,omitzero"`
+	Token int64 `json:"token,omitzero"`
 	// why, such as "deploy 812"; the holder sees it
 	Reason string `json:"reason,omitzero"`
 	// do not wait for the holder. It may still be working, so there can be two holders until its next
@@ -2577,6 +2578,15 @@ type BatchResult struct {
 	Body Payload `json:"body"`
 }
 
+// BlockedJob is a schema of the API. A job that stays failed, because the unfinished job `blocked_by`
+// has its key.
+type BlockedJob struct {
+	// id of the job
+	Job int64 `json:"job"`
+	// id of the job
+	BlockedBy int64 `json:"blocked_by"`
+}
+
 // BlockerView is a schema of the API. A holder, or a waiter that is ahead. `session` is null for
 // clients without a session.
 //
@@ -3138,17 +3148,22 @@ type JobTotals struct {
 // `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
 // delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it
 // is `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in
-// milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`:
-// its workers keep dying, so it waits for a worker that has no other suspect.
+// milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for, or the job
+// that has the key of a failed one, which therefore cannot be retried. `suspect`: its workers keep
+// dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put.
+// `due_at_ms`: its date, the time of its schedule, or the end of its first delay. Both are in
+// milliseconds since 1970, and never change.
 type JobView struct {
 	// id of the job
 	Job   int64  `json:"job"`
 	Tube  string `json:"tube"`
 	State string `json:"state"`
 	// text, {"base64": "…"} for bytes (in CBOR also a byte string), or other JSON
-	Body     Payload `json:"body"`
-	Key      string  `json:"key"`
-	Priority int64   `json:"priority"`
+	Body        Payload `json:"body"`
+	Key         string  `json:"key"`
+	Priority    int64   `json:"priority"`
+	CreatedAtMs int64   `json:"created_at_ms"`
+	DueAtMs     int64   `json:"due_at_ms"`
 	// milliseconds
 	AgeMs int64 `json:"age_ms"`
 	// milliseconds
@@ -3189,10 +3204,14 @@ type JobView struct {
 
 // JobsRetried is a schema of the API. `retried` jobs are ready again. If some are `left`, repeat the
 // request, with the last `left` ids if it had any.
+//
+// The `blocked` jobs do not count as `left`. Without `ids`, only the last response has them, and at
+// most 100.
 type JobsRetried struct {
-	Tube    string `json:"tube"`
-	Retried int64  `json:"retried"`
-	Left    int64  `json:"left"`
+	Tube    string       `json:"tube"`
+	Retried int64        `json:"retried"`
+	Left    int64        `json:"left"`
+	Blocked []BlockedJob `json:"blocked"`
 }
 
 // KeysFull is a schema of the API. There is no room for another Idempotency-Key, because none is older
@@ -3521,6 +3540,8 @@ type OneReserved struct {
 	KeepMs      int64  `json:"keep_ms"`
 	Name        string `json:"name"`
 	MaxFailures int64  `json:"max_failures"`
+	CreatedAtMs int64  `json:"created_at_ms"`
+	DueAtMs     int64  `json:"due_at_ms"`
 }
 
 // OverridesNotAllowed is a schema of the API. The FIFO queue does not allow overrides.
@@ -3681,7 +3702,9 @@ type RefusedTask struct {
 // `attempt` counts the reservations of the job, including this one. `failures`: its failed attempts
 // that count towards `max_failures`. `keep_ms`: how long the job stays with its result after it is
 // done. With a session, `ttr_ms` is at most the time until it expires. The job is given up after
-// `max_failures` failures; 0: no limit.
+// `max_failures` failures; 0: no limit. `created_at_ms`: when it was put. `due_at_ms`: its date, the
+// time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never
+// change.
 type Reservation struct {
 	// id of the job
 	Job  int64  `json:"job"`
@@ -3701,6 +3724,8 @@ type Reservation struct {
 	KeepMs      int64  `json:"keep_ms"`
 	Name        string `json:"name"`
 	MaxFailures int64  `json:"max_failures"`
+	CreatedAtMs int64  `json:"created_at_ms"`
+	DueAtMs     int64  `json:"due_at_ms"`
 }
 
 // Reserved is a schema of the API. The reserved jobs, in order; none if no job became ready in time.
@@ -4696,8 +4721,8 @@ type TubeSet struct {
 // `cancelled` count the jobs that are kept. `oldest_ready_ms`: the longest time for which a job has
 // been ready, among up to 16 of the first jobs. `groups`: those that have jobs. `throttled_for_ms`:
 // time until the `rate` allows the next reservation. `failing`: most of its recent attempts have
-// failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker gets only one at
-// a time.
+// failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker holds only one,
+// and a quarter of this number.
 type TubeView struct {
 	Tube      string `json:"tube"`
 	Ready     int64  `json:"ready"`

@@ -610,7 +610,7 @@ export type LockReleased = {
 /** Take a lock away from its holders, without two holders at a time. The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The response comes when the grant has ended, or after `wait`. */
 export type RevokeLock = {
   /** only the grant with this token; default: all */
-  token?: number | null;
+  token?: number;
   /** why, such as "deploy 812"; the holder sees it */
   reason?: string | null;
   /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
@@ -776,7 +776,7 @@ export type UnitsReleased = {
 /** Take units away from their holders, without exceeding the limit. The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The response comes when the grant has ended, or after `wait`. */
 export type RevokeUnits = {
   /** only the grant with this token; default: all */
-  token?: number | null;
+  token?: number;
   /** why, such as "deploy 812"; the holder sees it */
   reason?: string | null;
   /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
@@ -940,7 +940,7 @@ export type TicketDrained = {
 /** Take tickets away from their claimants, without two holders at a time. The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The response comes when the grant has ended, or after `wait`. */
 export type RevokeClaim = {
   /** only the grant with this token; default: all */
-  token?: number | null;
+  token?: number;
   /** why, such as "deploy 812"; the holder sees it */
   reason?: string | null;
   /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
@@ -948,7 +948,7 @@ export type RevokeClaim = {
   /** maximum time to wait; default: do not wait */
   wait?: string | null;
   /** only this ticket */
-  ticket?: string | null;
+  ticket?: string;
 };
 /** One ticket: `token` is of its issue, `claim_token` of its claim. The members of the claim are null while the ticket is free. `data_bytes` is the length of the data. A response with many tickets omits `data` above a total size: request the ticket alone. `issuer` is empty for a permanent ticket. `drained`: no further claim gets it. `orphaned`: its issuer has ended or removed it; it stays only for its drain or its last claim. */
 export type TicketView = {
@@ -1332,7 +1332,7 @@ export type ReserveJobsBody = {
 export type Reserved = {
   jobs: Array<Reservation>;
 };
-/** A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched. `attempt` counts the reservations of the job, including this one. `failures`: its failed attempts that count towards `max_failures`. `keep_ms`: how long the job stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires. The job is given up after `max_failures` failures; 0: no limit. */
+/** A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched. `attempt` counts the reservations of the job, including this one. `failures`: its failed attempts that count towards `max_failures`. `keep_ms`: how long the job stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires. The job is given up after `max_failures` failures; 0: no limit. `created_at_ms`: when it was put. `due_at_ms`: its date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change. */
 export type Reservation = {
   /** id of the job */
   job: number;
@@ -1352,6 +1352,8 @@ export type Reservation = {
   keep_ms: number;
   name: string | null;
   max_failures: number;
+  created_at_ms: number;
+  due_at_ms: number;
 };
 /** Reserve jobs of several tubes, in order of priority. At the same priority, the tubes take turns. */
 export type ReserveFromTubesBody = {
@@ -1365,7 +1367,7 @@ export type ReserveFromTubesBody = {
   worker?: string | null;
   tubes: Array<string>;
 };
-/** Reserve this job unless it is reserved or finished. The pause, the group limit and the rate of its tube do not prevent this. With a session, the reservation ends when the session does. */
+/** Reserve this job unless it is reserved or finished. The pause, the group limit and the rate of its tube do not prevent this. With a session, the reservation ends when the session does. A failed job is refused while another job has its key. */
 export type ReserveJob = {
   /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
@@ -1390,6 +1392,8 @@ export type OneReserved = {
   keep_ms: number;
   name: string | null;
   max_failures: number;
+  created_at_ms: number;
+  due_at_ms: number;
 };
 /** Delete a job, usually after processing it. If the job is reserved, `token` must be that of the reservation; otherwise, leave it out. A job with `keep` is then `done`, or `cancelled` without a token. `result`, of at most 16 KiB, is stored only with such a job. */
 export type DeleteJobBody = {
@@ -1405,7 +1409,7 @@ export type JobDeleted = {
   tube: string;
   state: "deleted";
 };
-/** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. Then the job is given up if too many have failed. */
+/** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. Then the job is given up if too many have failed. From its fourth release without a delay or an error on, the job is delayed for a second. */
 export type ReleaseJobBody = {
   /** fencing token of the grant */
   token: number;
@@ -1471,7 +1475,7 @@ export type Cancelled = {
   /** milliseconds */
   expires_in_ms: number | null;
 };
-/** One job. `time_left_ms`: until a delayed or retrying job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `manual_retries` counts the requests that have retried the job. `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`: its workers keep dying, so it waits for a worker that has no other suspect. */
+/** One job. `time_left_ms`: until a delayed or retrying job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `manual_retries` counts the requests that have retried the job. `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for, or the job that has the key of a failed one, which therefore cannot be retried. `suspect`: its workers keep dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put. `due_at_ms`: its date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change. */
 export type JobView = {
   /** id of the job */
   job: number;
@@ -1481,6 +1485,8 @@ export type JobView = {
   body: unknown;
   key: string | null;
   priority: number;
+  created_at_ms: number;
+  due_at_ms: number;
   /** milliseconds */
   age_ms: number;
   /** milliseconds */
@@ -1577,9 +1583,9 @@ export type FirstJob = {
 /** Delete jobs of a tube, including reserved ones; repeat it while some are `left`. Without `state` and `ids`, these are all jobs that are not done or cancelled. With both, jobs that are no longer in that state are skipped. With only `ids`, an unknown id is an error, and nothing is deleted. */
 export type PurgeTube = {
   /** only jobs in this state */
-  state?: "cancelled" | "delayed" | "done" | "failed" | "ready" | "reserved" | "retrying" | null;
+  state?: "cancelled" | "delayed" | "done" | "failed" | "ready" | "reserved" | "retrying";
   /** ids of the jobs; default: all jobs */
-  ids?: Array<number> | null;
+  ids?: Array<number>;
 };
 /** `purged` jobs were deleted. If some are `left`, repeat the request, with the last `left` ids if it had any. */
 export type TubePurged = {
@@ -1587,18 +1593,26 @@ export type TubePurged = {
   purged: number;
   left: number;
 };
-/** Make failed and retrying jobs of a tube ready now; repeat it while some are `left`. A delayed job is included only if its id or its state is named. With both `state` and `ids`, jobs that are no longer in that state are skipped. With only `ids`, an unknown id is an error, and nothing is retried. */
+/** Make failed and retrying jobs of a tube ready now; repeat it while some are `left`. Of the ready jobs, it takes only suspects, which are then ordinary jobs again. A delayed job is included only if its id or its state is named. With both `state` and `ids`, jobs that are no longer in that state are skipped. With only `ids`, an unknown id is an error, and nothing is retried. A failed job stays failed while another unfinished job has its key. */
 export type RetryJobs = {
   /** only jobs in this state */
-  state?: "delayed" | "failed" | "retrying" | null;
+  state?: "delayed" | "failed" | "ready" | "retrying";
   /** ids of the jobs; default: all jobs */
-  ids?: Array<number> | null;
+  ids?: Array<number>;
 };
-/** `retried` jobs are ready again. If some are `left`, repeat the request, with the last `left` ids if it had any. */
+/** `retried` jobs are ready again. If some are `left`, repeat the request, with the last `left` ids if it had any. The `blocked` jobs do not count as `left`. Without `ids`, only the last response has them, and at most 100. */
 export type JobsRetried = {
   tube: string;
   retried: number;
   left: number;
+  blocked: Array<BlockedJob>;
+};
+/** A job that stays failed, because the unfinished job `blocked_by` has its key. */
+export type BlockedJob = {
+  /** id of the job */
+  job: number;
+  /** id of the job */
+  blocked_by: number;
 };
 /** Change settings of a tube. A tube exists while it has settings. A setting that is left out stays as it is; null gives it its default. */
 export type SetTubeBody = {
@@ -1653,7 +1667,7 @@ export type TubePaused = {
   resumes_in_ms: number;
   paused: boolean;
 };
-/** One tube. A tube without jobs, waiters, pause and settings loses its counters. `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created. `done` and `cancelled` count the jobs that are kept. `oldest_ready_ms`: the longest time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs. `throttled_for_ms`: time until the `rate` allows the next reservation. `failing`: most of its recent attempts have failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker gets only one at a time. */
+/** One tube. A tube without jobs, waiters, pause and settings loses its counters. `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created. `done` and `cancelled` count the jobs that are kept. `oldest_ready_ms`: the longest time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs. `throttled_for_ms`: time until the `rate` allows the next reservation. `failing`: most of its recent attempts have failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker holds only one, and a quarter of this number. */
 export type TubeView = {
   tube: string;
   ready: number;
@@ -1867,7 +1881,7 @@ export type TasksReleased = {
 /** Take tasks of a pool away from their workers, without two workers at a time. The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The response comes when the grant has ended, or after `wait`. */
 export type RevokeTasks = {
   /** only the grant with this token; default: all */
-  token?: number | null;
+  token?: number;
   /** why, such as "deploy 812"; the holder sees it */
   reason?: string | null;
   /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
@@ -1875,7 +1889,7 @@ export type RevokeTasks = {
   /** maximum time to wait; default: do not wait */
   wait?: string | null;
   /** only this task */
-  task?: string | null;
+  task?: string;
 };
 /** Stop working in a pool, and release the session's tasks. */
 export type LeavePool = {
@@ -2466,7 +2480,7 @@ export type RevokeLockCommand = {
   call: "revokeLock";
   name: string;
   /** only the grant with this token; default: all */
-  token?: number | null;
+  token?: number;
   /** why, such as "deploy 812"; the holder sees it */
   reason?: string | null;
   /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
@@ -2523,7 +2537,7 @@ export type RevokeSemaphoreCommand = {
   call: "revokeSemaphore";
   name: string;
   /** only the grant with this token; default: all */
-  token?: number | null;
+  token?: number;
   /** why, such as "deploy 812"; the holder sees it */
   reason?: string | null;
   /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
@@ -2611,13 +2625,13 @@ export type RevokeClaimCommand = {
   call: "revokeClaim";
   name: string;
   /** only the grant with this token; default: all */
-  token?: number | null;
+  token?: number;
   /** why, such as "deploy 812"; the holder sees it */
   reason?: string | null;
   /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
   force?: boolean;
   /** only this ticket */
-  ticket?: string | null;
+  ticket?: string;
 };
 /** Create a FIFO queue; 200 if one with the same name and settings exists. */
 export type CreateFifoCommand = {
@@ -2840,18 +2854,18 @@ export type PurgeTubeCommand = {
   call: "purgeTube";
   tube: string;
   /** only jobs in this state */
-  state?: "cancelled" | "delayed" | "done" | "failed" | "ready" | "reserved" | "retrying" | null;
+  state?: "cancelled" | "delayed" | "done" | "failed" | "ready" | "reserved" | "retrying";
   /** ids of the jobs; default: all jobs */
-  ids?: Array<number> | null;
+  ids?: Array<number>;
 };
 /** Make failed and retrying jobs of a tube ready now; repeat it while some are `left`. */
 export type RetryJobsCommand = {
   call: "retryJobs";
   tube: string;
   /** only jobs in this state */
-  state?: "delayed" | "failed" | "retrying" | null;
+  state?: "delayed" | "failed" | "ready" | "retrying";
   /** ids of the jobs; default: all jobs */
-  ids?: Array<number> | null;
+  ids?: Array<number>;
 };
 /** Change settings of a tube. */
 export type SetTubeCommand = {
@@ -2935,13 +2949,13 @@ export type RevokeTasksCommand = {
   call: "revokeTasks";
   name: string;
   /** only the grant with this token; default: all */
-  token?: number | null;
+  token?: number;
   /** why, such as "deploy 812"; the holder sees it */
   reason?: string | null;
   /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
   force?: boolean;
   /** only this task */
-  task?: string | null;
+  task?: string;
 };
 /** Stop working in a pool, and release the session's tasks. */
 export type LeavePoolCommand = {
@@ -4012,7 +4026,7 @@ export interface Operations {
       id?: string;
       /** only the job that has this key, or else the newest failed, done or cancelled job that had it */
       key?: string;
-      /** only jobs in these states, separated by commas; default: all except done and cancelled, or all with an id or a key */
+      /** only jobs in these states, separated by commas; `suspect`: the retrying and ready suspects; default: all except done and cancelled, or all with an id or a key */
       state?: string;
       /** only jobs with this name; empty: without a name */
       name?: string;
@@ -4125,7 +4139,7 @@ export interface Operations {
       id?: string;
       /** only the job that has this key, or else the newest failed, done or cancelled job that had it */
       key?: string;
-      /** only jobs in these states, separated by commas; default: all except done and cancelled, or all with an id or a key */
+      /** only jobs in these states, separated by commas; `suspect`: the retrying and ready suspects; default: all except done and cancelled, or all with an id or a key */
       state?: string;
       /** only jobs with this name; empty: without a name */
       name?: string;

@@ -203,13 +203,13 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Make the selected jobs ready now, and return their number. Without a `state`, it takes failed and retrying jobs, and
-   * delayed ones only by their `id`. It first lists all jobs, and skips those whose state has changed since then.
+   * Make the selected jobs ready now, and return their number. Without a `state`, it takes failed and retrying jobs,
+   * suspects, and delayed ones only by their `id`. It first lists all jobs, and skips those whose state has changed since then.
    * A failed job stays failed while another unfinished job has its key. This is reported to `onError`, and `listJobs`
    * shows the other job as `blocked_by`.
    */
   async retryJobs(selector: JobSelector, options: ChangeJobsOptions = {}): Promise<number> {
-    const state = selector.id ? "failed,retrying,delayed" : "failed,retrying";
+    const state = selector.id ? "failed,retrying,suspect,delayed" : "failed,retrying,suspect";
     return this.#changeJobs("retryJobs", { state, ...selector }, options);
   }
 

@@ -94,7 +94,13 @@ FINISHED_STATES: Final[tuple[FinishedState, ...]] = get_args(FinishedState)
 AnyState: TypeAlias = Literal[JobState, FinishedState]
 LISTED_STATES: Final = ("failed", "retrying", "reserved", "ready", "delayed", *FINISHED_STATES)
 """All states, in the order of a list of jobs."""
-RetriedState: TypeAlias = Literal["failed", "retrying", "delayed"]
+RetriedState: TypeAlias = Literal["failed", "retrying", "delayed", "ready"]
+SUSPECTS: Final = "suspect"
+"""A selector can name this like a state, for the suspects that are retrying or ready."""
+SELECTED_STATES: Final = (*LISTED_STATES, SUSPECTS)
+DEFAULT_RETRIED_STATES: Final[tuple[str, ...]] = ("failed", "retrying", SUSPECTS)
+RETRIED_STATES: Final = (*DEFAULT_RETRIED_STATES, "delayed")
+"""What a retry selects with ids. A delayed job can be a reminder for next month, so the default leaves it out."""
 JobIds = Annotated[
     tuple[JobId, ...],
     Meta(max_length=limits.JOB_IDS_MAX, description="ids of the jobs; default: all jobs"),
@@ -458,6 +464,7 @@ class SetTube(Command, frozen=True, tag=95):
 class RetryJobs(Command, frozen=True, tag=96):
     """Make failed and retrying jobs of a tube ready now; repeat it while some are `left`.
 
+    Of the ready jobs, it takes only suspects, which are then ordinary jobs again.
     A delayed job is included only if its id or its state is named. With both `state` and `ids`, jobs that are no
     longer in that state are skipped. With only `ids`, an unknown id is an error, and nothing is retried.
     A failed job stays failed while another unfinished job has its key.
@@ -906,7 +913,7 @@ class JobView(msgspec.Struct, frozen=True):
     `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
     since 1970. `blocked_by`: the job of its group that a ready job waits for, or the job that has the key of a
     failed one, which therefore cannot be retried. `suspect`: its workers keep
-    dying, so it waits for a worker that has no other suspect. `created_at_ms`: when it was put. `due_at_ms`: its
+    dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put. `due_at_ms`: its
     date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
     """
 
@@ -1018,7 +1025,8 @@ class TubeView(msgspec.Struct, frozen=True):
     `done` and `cancelled` count the jobs that are kept. `oldest_ready_ms`: the longest
     time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs.
     `throttled_for_ms`: time until the `rate` allows the next reservation. `failing`: most of its recent attempts have
-    failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker gets only one at a time.
+    failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker holds only one, and a
+    quarter of this number.
     """
 
     tube: str
@@ -1157,9 +1165,9 @@ SELECTOR: Final = (
     ),
     _list_query(
         "state",
-        lambda text: _parse_state(text, LISTED_STATES),
-        "|".join(LISTED_STATES),
-        "only jobs in these states, separated by commas; default: all except done and cancelled, or all with an id or a key",
+        lambda text: _parse_state(text, SELECTED_STATES),
+        "|".join(SELECTED_STATES),
+        "only jobs in these states, separated by commas; `suspect`: the retrying and ready suspects; default: all except done and cancelled, or all with an id or a key",
     ),
     PREFIX._replace(
         name="name", default=None, meaning="only jobs with this name; empty: without a name"

@@ -295,7 +295,8 @@ class AsyncTube(BaseObject):
             ids: the jobs with these ids. An empty list selects no job.
             key: the job with this key, or else the newest failed or kept job that had it.
             state: one or several of "ready", "delayed", "reserved", "retrying", "failed", "done" and
-                "cancelled". By default, the last two are selected only by `ids` or `key`.
+                "cancelled". By default, the last two are selected only by `ids` or `key`. "suspect" selects the
+                retrying and ready jobs whose workers keep dying.
             name: jobs with this name; "", together with `error`: without a name.
             error: jobs whose last error has this type, such as "TimeoutError"; "": failed jobs without an error.
             search: jobs with this text, or this whole number, in their name, key, body or error; ignores case.
@@ -474,6 +475,7 @@ class AsyncTube(BaseObject):
     ) -> int:
         """Make failed and retrying jobs ready now, and return how many. The arguments are those of `jobs`.
 
+        Ready suspects become ordinary jobs again, and count too.
         A delayed job is included only if `ids` or `state` names it. Jobs that change their state in the
         meantime are skipped. A failed job stays failed while another unfinished job has its key. This is logged as a
         warning, and `jobs` shows the other job as `blocked_by`.

@@ -13,7 +13,7 @@ import { html } from "./ui.js";
  * @typedef {{tube: string} & Partial<Record<"state" | "name" | "error" | "search" | "key" | "id", string>>} Selector
  */
 
-export const RETRIED_STATES = ["failed", "retrying", "delayed"];
+export const RETRIED_STATES = ["failed", "retrying", "suspect", "delayed"];
 export const FAILURE_STATES = "failed,retrying";
 
 // The two forms of a result id of Django; see client/rpc/result_ids.py.
@@ -88,7 +88,7 @@ export function describe(selector) {
  */
 export function retryAll(selector, label = "Retry all") {
   // A delayed job can be a reminder for next month, so the user has to name its state or its id.
-  const listed = selector.state?.split(",") ?? (selector.id ? RETRIED_STATES : FAILURE_STATES.split(","));
+  const listed = selector.state?.split(",") ?? RETRIED_STATES.filter((one) => selector.id || one !== "delayed");
   const state = listed.filter((one) => RETRIED_STATES.includes(one)).join(",");
   return state ? changeAll("retry", { ...selector, state }, label) : null;
 }

@@ -33,7 +33,7 @@ UNKNOWN_TASK_DELAY_MS = 2_000
 
 
 @dataclass(frozen=True, kw_only=True)
-class TaskContext(tasks.TaskContext):  # type: ignore[misc,name-defined]  # of either package
+class TaskContext(tasks.TaskContext):  # type: ignore[name-defined]  # of either package
     """Django's context, with the times of the job. A retry changes neither.
 
     Attributes:

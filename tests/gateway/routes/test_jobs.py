@@ -470,7 +470,7 @@ async def test_a_repeated_put_returns_the_same_job(any_api: Api) -> None:
         ("POST", "/v1/jobs/007/delete", {"token": 1}, "job"),
         ("POST", "/v1/jobs/0/delete", {"token": 1}, "job"),
         ("POST", "/v1/jobs/1/release", {}, "token"),
-        ("POST", "/v1/tubes/t/retry", {"state": "ready"}, "state"),
+        ("POST", "/v1/tubes/t/retry", {"state": "reserved"}, "state"),
         ("POST", "/v1/tubes/t/purge", {"ids": [1] * 501}, "ids"),
         ("POST", "/v1/tubes/t/purge", {"name": "send"}, "name"),
         ("GET", "/v1/tubes/t/ids?id=", None, "id"),

@@ -249,7 +249,8 @@ async def test_a_backlog_of_other_tasks_does_not_hide_a_late_run(make_api: MakeA
     assert scrape(api.node)["pool_late_seconds p"] > 0
 
 
-async def test_suspects_are_reported_until_they_are_retried(api: Api) -> None:
+@pytest.mark.parametrize("later_ms", [0, 120_000], ids=["retrying", "ready"])
+async def test_suspects_are_reported_until_they_are_retried(api: Api, later_ms: int) -> None:
     for _ in range(2):
         api.node.carry_out(PutJob("mail", b""))
     for worker in ("first", "second"):
@@ -257,6 +258,7 @@ async def test_suspects_are_reported_until_they_are_retried(api: Api) -> None:
         assert await _warnings(api) == {}
         api.node.carry_out(ReserveJobs(("mail",), limit=2, worker=worker))
         await api.advance(60_000)
+    await api.advance(later_ms)
     assert await _warnings(api) == {"workers_dying": {"mail": 2}}
     await api.post("/v1/tubes/mail/retry", {})
     assert await _warnings(api) == {}

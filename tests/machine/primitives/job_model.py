@@ -203,7 +203,8 @@ class JobTables(PrimitiveModel):
         tube = self.tubes.get(name)
         if tube is None or tube.resumes_ms is not None or tube.opens_ms is not None:
             return None
-        with_suspects = is_front or not any(job.is_suspect for job in self.jobs_of(session))
+        held = sum(job.is_suspect for job in self.jobs_of(session))
+        with_suspects = is_front or held < 1 + self.suspects(name) // 4
         offers = filter(None, (self.offer(name, group, with_suspects) for group in tube.turns))
         return min(offers, key=lambda job: (job.priority, tube.turns[job.group]), default=None)
 
@@ -919,15 +920,7 @@ class JobModel(JobTables):
         if isinstance(command, (ReleaseJob, FailJob)) and command.error is not None:
             self.fail(job, command.error, command.traceback)
         if isinstance(command, ReleaseJob):
-            job.releases, job.deaths = job.releases + 1, 0
-            job.delay_ms, date_ms = self.delay_of(command)
-            if command.error and command.delay_ms is None and date_ms is None:
-                job.delay_ms = self.backoff_ms(job)
-            if not (command.error or job.delay_ms or job.is_front):
-                job.quick_releases += 1
-                if job.quick_releases > limits.QUICK_RELEASES_MAX:
-                    job.delay_ms, date_ms = limits.QUICK_RELEASE_DELAY_MS, None
-            (self.after_failure if command.error else self.enqueue)(job, job.delay_ms, date_ms)
+            self.release(job, command)
         elif isinstance(command, FailJob):
             self.give_up(job)
         else:
@@ -936,6 +929,18 @@ class JobModel(JobTables):
         freed.append(job.tube)
         ready_in_ms = job.at - self.time_ms if job.state in TIMED else 0
         return JobMoved(job.id, job.tube, job.state, ready_in_ms)
+
+    def release(self, job: ModelJob, command: ReleaseJob) -> None:
+        """Return a job to its tube."""
+        job.releases, job.deaths = job.releases + 1, 0
+        job.delay_ms, date_ms = self.delay_of(command)
+        if command.error and command.delay_ms is None and date_ms is None:
+            job.delay_ms = self.backoff_ms(job)
+        if not (command.error or job.delay_ms or job.is_front):
+            job.quick_releases += 1
+            if job.quick_releases > limits.QUICK_RELEASES_MAX:
+                job.delay_ms, date_ms = limits.QUICK_RELEASE_DELAY_MS, None
+        (self.after_failure if command.error else self.enqueue)(job, job.delay_ms, date_ms)
 
     def backoff_ms(self, job: ModelJob) -> int:
         """Return the delay after a failure."""
@@ -997,7 +1002,11 @@ class JobModel(JobTables):
         name, is_retry = command.tube, isinstance(command, RetryJobs)
         if command.ids is None:
             states = (
-                [command.state] if command.state else ["failed", "retrying"] if is_retry else STATES
+                [command.state]
+                if command.state
+                else ["failed", "retrying", "ready"]
+                if is_retry
+                else STATES
             )
             found = [job for state in states for job in self.ordered(name, state)]
             if is_retry:
@@ -1015,7 +1024,7 @@ class JobModel(JobTables):
             states = (
                 [command.state]
                 if command.state
-                else ["failed", *TIMED]
+                else ["failed", "ready", *TIMED]
                 if is_retry
                 else LISTED_STATES
             )
@@ -1023,6 +1032,8 @@ class JobModel(JobTables):
         changed, blocked = set(), []
         for job in found:
             if job.state not in states or job.id in changed:
+                continue
+            if is_retry and job.state == "ready" and not job.is_suspect:
                 continue
             if is_retry and job.state == "failed" and (holder := self.blocker(job)):
                 blocked.append(BlockedJob(job.id, holder))

@@ -119,7 +119,9 @@ class Walk:
             if rng.random() < 0.3:
                 return PurgeTube(rng.choice(TUBES), rng.choice((None, None, *LISTED_STATES)), ids)
             return RetryJobs(
-                rng.choice(TUBES), rng.choice((None, None, "failed", "retrying", "delayed")), ids
+                rng.choice(TUBES),
+                rng.choice((None, None, "failed", "retrying", "delayed", "ready")),
+                ids,
             )
         match command:
             case PutJob():

@@ -13,11 +13,13 @@ import pytest
 
 from coterie.api.jobs import (
     DeleteJob,
+    JobsRetried,
     PutJob,
     ReleaseJob,
     Reservation,
     ReserveJobs,
     Retry,
+    RetryJobs,
     SetTube,
     TouchJob,
 )
@@ -74,6 +76,25 @@ def test_a_worker_gets_one_suspect_beside_other_jobs(drive: Drive, group: str | 
     after(drive, 1)
     assert ids(taken(drive, limit=9, worker="a")) == [6]
     assert (ids(taken(drive, limit=9, worker="b")), seen(drive, 3).suspect) == ([2], True)
+
+
+def test_a_worker_holds_one_suspect_and_a_quarter_of_those_that_wait(drive: Drive) -> None:
+    drive.ask(*[put()] * 50)
+    die(drive, 2)
+    # With ten, a worker may take one more, because 40 still wait.
+    assert [len(taken(drive, limit=99, worker=name)) for name in "aab"] == [11, 0, 8]
+
+
+@pytest.mark.parametrize("state", [None, "ready"])
+@pytest.mark.parametrize("named", [None, (1, 2, 3)])
+def test_a_retry_makes_ready_suspects_ordinary_jobs(
+    drive: Drive, state: str | None, named: tuple[int, ...] | None
+) -> None:
+    drive.ask(put(), put())
+    die(drive, 2)
+    drive.one(put())
+    assert drive.one(RetryJobs("mail", state, named)) == JobsRetried("mail", 2, 0)
+    assert ids(taken(drive, limit=9, worker="a")) == [1, 2, 3]
 
 
 def test_a_waiting_worker_gets_the_next_suspect_when_its_own_has_ended(drive: Drive) -> None:
@@ -219,3 +240,48 @@ def test_one_killer_does_not_stop_a_fleet(drive: Drive, fleet: Fleet, seed: int)
     assert left[0].attempts <= 8
     # The jobs of a dead worker return, and can fill all slots for a moment.
     assert fleet.longest_wait_s <= max(4, fleet.length_s / 2)
+
+
+def crash_loop(drive: Drive, crashes_s: int, *, retries: bool = False) -> int:
+    """Let all workers crash every 5 s for some time, and return the seconds until only failed jobs are left.
+
+    Two workers with 20 slots each share 1,000 jobs of two seconds, which takes 50 s without suspects.
+    """
+    for _ in range(10):
+        drive.ask(*[put()] * 100)
+    for now_s in range(0, crashes_s, 5):
+        drive.at(now_s * 1_000)
+        for worker in "ab":
+            taken(drive, limit=20, worker=f"{worker}{now_s}")
+    held: list[Reservation] = []
+    for now_s in range(crashes_s, 24 * 3_600, 2):
+        drive.at(now_s * 1_000)
+        # The last reservations of the bad version have ended.
+        while retries and now_s == crashes_s + 60 and drive.one(RetryJobs("mail")).left:
+            pass
+        drive.ask(*(DeleteJob(job.job, job.token) for job in held))
+        held = [job for worker in "ab" for job in taken(drive, limit=20, worker=worker)]
+        is_over = drive.machine.jobs.views.totals().failed == len(drive.machine.jobs)
+        if is_over and now_s >= crashes_s + 60:
+            break
+    return now_s - crashes_s
+
+
+def test_the_backlog_of_a_crash_loop_drains_after_the_rollback(drive: Drive) -> None:
+    """With one suspect for each worker, this took 14 minutes. Now it is mostly the backoffs."""
+    assert crash_loop(drive, 240) < 6 * 60
+    assert len(drive.machine.jobs) == 0
+
+
+@pytest.mark.parametrize("crashes_s", [240, 3_600])
+def test_a_retry_after_the_rollback_restores_the_full_speed(drive: Drive, crashes_s: int) -> None:
+    assert crash_loop(drive, crashes_s, retries=True) <= 60 + 50
+    assert len(drive.machine.jobs) == 0
+
+
+@pytest.mark.parametrize(("crashes_s", "are_given_up"), [(15 * 60, False), (45 * 60, True)])
+def test_only_a_long_crash_loop_makes_healthy_jobs_failed(
+    drive: Drive, crashes_s: int, are_given_up: bool
+) -> None:
+    crash_loop(drive, crashes_s)
+    assert bool(drive.machine.jobs.views.totals().failed) == are_given_up

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Literal, TypeVar, cast
 
 import click
 
-from coterie.api.jobs import LISTED_STATES, SELECTOR_IDS_MAX
+from coterie.api.jobs import LISTED_STATES, RETRIED_STATES, SELECTED_STATES, SELECTOR_IDS_MAX
 from coterie.api.schema.durations import roughly
 from coterie.api.schema.operations import PAGE_MAX
 from coterie.cli.support import exact_json, exits, rendering
@@ -23,7 +23,6 @@ from coterie.cli.support.verbs import LIMIT, CliParameter, FieldValues, Verb, op
 from coterie.client.rpc import operations
 from coterie.client.rpc.job_selection import (
     ANY,
-    RETRIED_STATES,
     Selector,
     Steps,
     change_jobs,
@@ -229,7 +228,7 @@ def _running(run: Callable[..., FieldValues], verb: Verb, values: FieldValues) -
 
 
 _ANY_JOBS = _selector_options(
-    LISTED_STATES, "all except done and cancelled; all with --id or --job-key"
+    SELECTED_STATES, "all except done and cancelled; all with --id or --job-key"
 )
 _CONFIRMS = "A job must match all options. In a terminal, the command shows the number of jobs, and asks first."
 
@@ -290,10 +289,10 @@ FAILURES = Verb(
 RETRY = Verb(
     name="retry",
     summary="Make failed and retrying jobs ready now; exit code 1 if none matches.",
-    details=f'{_CONFIRMS} "coterie jobs failures TUBE" shows the names and error types.',
+    details=f'Suspects become ordinary jobs again. {_CONFIRMS} "coterie jobs failures TUBE" shows the names and error types.',
     operation=operations.retry_jobs,
     parameters=(
-        *_selector_options(RETRIED_STATES, "failed and retrying; with --id, also delayed"),
+        *_selector_options(RETRIED_STATES, "failed, retrying and suspect; with --id, also delayed"),
         _YES,
     ),
     variant=partial(_running, _retry),

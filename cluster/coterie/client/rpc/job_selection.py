@@ -10,11 +10,11 @@ decoded responses.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Literal, TypeAlias, TypeVar, get_args
+from typing import Any, Literal, TypeAlias, TypeVar
 
 import msgspec
 
-from coterie.api.jobs import SELECTOR_IDS_MAX, RetriedState
+from coterie.api.jobs import DEFAULT_RETRIED_STATES, RETRIED_STATES, SELECTOR_IDS_MAX, SUSPECTS
 from coterie.api.limits import JOB_IDS_MAX
 from coterie.api.schema.operations import PAGE_MAX
 from coterie.client.rpc import operations
@@ -30,8 +30,6 @@ ANY: Any = msgspec.UNSET
 """The default of each part of a selector. It is not None, so that `purge(key=job.key)` cannot delete all jobs."""
 
 _BLOCKED_NAMED = 10
-
-RETRIED_STATES: tuple[str, ...] = get_args(RetriedState)
 
 
 def checked_id(job: object) -> int:
@@ -78,12 +76,12 @@ class Selector:
     @property
     def has_only_states(self) -> bool:
         """Whether it selects all jobs in its states."""
-        return self.ids is None and not self.texts
+        return self.ids is None and not self.texts and SUSPECTS not in (self.states or ())
 
     def restrict_to_retry(self) -> None:
         """Select only the jobs that a retry takes; raise ValueError if another state was named."""
         if self.states is None:
-            self.states = ["failed", "retrying"] if self.ids is None else [*RETRIED_STATES]
+            self.states = [*(DEFAULT_RETRIED_STATES if self.ids is None else RETRIED_STATES)]
         for state in self.states:
             if state not in RETRIED_STATES:
                 raise ValueError(f"state: {state!r}; use one of {', '.join(RETRIED_STATES)}")

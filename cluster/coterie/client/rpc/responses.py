@@ -685,7 +685,7 @@ class JobView(Result, frozen=True, kw_only=True):
     `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
     since 1970. `blocked_by`: the job of its group that a ready job waits for, or the job that has the key of a
     failed one, which therefore cannot be retried. `suspect`: its workers keep
-    dying, so it waits for a worker that has no other suspect. `created_at_ms`: when it was put. `due_at_ms`: its
+    dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put. `due_at_ms`: its
     date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
     """
 
@@ -817,7 +817,8 @@ class TubeView(Result, frozen=True, kw_only=True):
     `done` and `cancelled` count the jobs that are kept. `oldest_ready_ms`: the longest
     time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs.
     `throttled_for_ms`: time until the `rate` allows the next reservation. `failing`: most of its recent attempts have
-    failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker gets only one at a time.
+    failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker holds only one, and a
+    quarter of this number.
     """
 
     tube: str

@@ -46,7 +46,7 @@ import {
 const GROUPS_SHOWN = 5;
 const GROUPS_MAX = 1_000;
 const SUSPECTS =
-  "The workers of a suspect have died several times, so a worker gets only one suspect at a time.";
+  "The workers of a suspect have died several times, so a worker gets only a few suspects at a time.";
 
 const STATES = /** @type {const} */ ([
   "failed",
@@ -123,7 +123,12 @@ export async function tube(reader, query) {
       view.paused ? resume(name) : pause(name),
     ),
     view.failing && notice("bad", "Most recent attempts have failed, or many jobs keep failing."),
-    !!view.suspects && notice("warning", `${count(view.suspects, "ready suspect")}. ${SUSPECTS}`),
+    !!view.suspects &&
+      notice(
+        "warning",
+        `${count(view.suspects, "ready suspect")}. ${SUSPECTS} After a rollback, retry them. `,
+        retryAll({ tube: name, state: "suspect" }, "Retry suspects"),
+      ),
     html`
       <div class="filters" role="search">
         ${filter("search", "Search arguments, names, keys and errors")}
@@ -179,7 +184,7 @@ async function failures(reader, tube, limit) {
       link(`#${example}`, "job", { id: example }),
       small(shorten(message, 120)),
     ],
-    Actions: ({ name, error, count: jobs }) => retryAll({ tube, name, error }, `Retry ${count(jobs, "job")}`),
+    Actions: ({ name, error, count: jobs }) => retryAll({ tube, name, error, state: FAILURE_STATES }, `Retry ${count(jobs, "job")}`),
   });
   const more = limit < GROUPS_MAX && html`<a href=${changed({ groups: "all" })}>Show them</a>`;
   return rows && section("Failures", rows, !complete && hint("There are more kinds of failure. ", more));
@@ -279,7 +284,7 @@ export async function job(reader, { id = "" }) {
         link(tube, "tube", { name: tube }),
         hasFailed && [" · ", listGroup("Jobs with the same name and error", tube, group)],
       ],
-      [actionsOf(job), hasFailed && retryAll({ tube, ...group }, "Retry all of this kind")],
+      [actionsOf(job), hasFailed && retryAll({ tube, ...group, state: FAILURE_STATES }, "Retry all of this kind")],
     ),
     job.suspect && notice("warning", `This job is a suspect. ${SUSPECTS}`),
     facts({
@@ -326,7 +331,7 @@ const stateOf = ({ state, suspect, session, worker, time_left_ms, blocked_by }) 
 const canChange = (job) => !["reserved", "done", "cancelled"].includes(job.state);
 
 /** @param {Api.JobView} job */
-const canRetry = (job) => RETRIED_STATES.includes(job.state);
+const canRetry = (job) => RETRIED_STATES.includes(job.state) || (job.suspect && job.state === "ready");
 
 /** @param {Api.JobView} job */
 function actionsOf(job) {

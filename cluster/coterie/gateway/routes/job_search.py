@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import Any, Final
 
 from coterie.api import limits
-from coterie.api.jobs import LISTED_STATES, STATES, JobIdPage, JobPage, JobSelection
+from coterie.api.jobs import LISTED_STATES, STATES, SUSPECTS, JobIdPage, JobPage, JobSelection
 from coterie.gateway.operations.paging import STEPS_MAX, scan
 from coterie.gateway.operations.parsing import ParsedRequest, check_name
 from coterie.gateway.operations.route import ReadContext
@@ -21,7 +21,7 @@ from coterie.gateway.operations.views import name_in
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.primitives.jobs.finished import FinishedJob
 from coterie.machine.primitives.jobs.tubes import Job
-from coterie.machine.primitives.jobs.views import JobViews, error_of, state_of, view_of
+from coterie.machine.primitives.jobs.views import JobViews, error_of, is_in, state_of, view_of
 
 _SEARCHED_BYTES_PER_STEP: Final = 250
 _ESCAPE: Final = re.compile(r"\\u([0-9a-fA-F]{4})")
@@ -64,11 +64,16 @@ def _candidates(
     states = query["state"] or (STATES if named is None else LISTED_STATES)
     first, _, entry = (query["after"] or "0").partition("_")
     for index, state in enumerate(LISTED_STATES):
-        if index < int(first) or state not in states:
+        only_suspects = state not in states
+        if index < int(first) or (
+            only_suspects and not (SUSPECTS in states and state in {"retrying", "ready"})
+        ):
             continue
         after = int(entry, 16) if entry and index == int(first) else None
         if named is None:
-            jobs = views.in_state(tube, state, after)
+            jobs = views.in_state(
+                tube, SUSPECTS if only_suspects and state == "ready" else state, after
+            )
         else:
             jobs = iter(
                 [
@@ -78,7 +83,7 @@ def _candidates(
                 ]
             )
         for job in jobs:
-            steps, matches = _examine(job, query)
+            steps, matches = _examine(job, query) if is_in(job, states) else (1, False)
             yield f"{index}_{job.entry:x}", steps, job if matches else None
 
 

@@ -5,6 +5,7 @@ The checker tracks jobs and reservations by the outcomes, and compares them with
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
@@ -226,6 +227,8 @@ class JobChecker(Checker):
         self._live: dict[int, Live] = {}
         self._gone: dict[int, str] = {}
         self._rules = OrderRules(self)
+        # The most suspects that a tube has had.
+        self._most_suspects = 0
         # By session.
         self._kept: dict[str, dict[str, None]] = {}
 
@@ -244,6 +247,8 @@ class JobChecker(Checker):
                 self.count("timed out")
             elif is_due or job.held.session in entry.ending:
                 job.held, job.lost = None, job.held
+        for tube in entry.machine.jobs.store.tubes.values():
+            self._most_suspects = max(self._most_suspects, tube.health.suspected)
         self._rules.applied(entry)
         self._scheduled(entry)
         retried = [dict(event.more)["job"] for event in entry.events if event.what == "retried"]
@@ -515,8 +520,9 @@ class JobChecker(Checker):
                 )
             ):
                 self.complain("no job late", f"job {number}: found {found}; expected {job}")
-        if len(workers := _workers_of_suspects(machine)) > len(set(workers)):
-            self.complain("one suspect per worker", f"the workers of suspects are {workers}")
+        held = _suspects_by_worker(machine)
+        if max(held.values(), default=0) > 1 + self._most_suspects // 4:
+            self.complain("few suspects per worker", f"{held} of {self._most_suspects} suspects")
         for tube in views_of(views, machine.now_ms):
             is_limited = tube.throttled_for_ms or (tube.group_limit and tube.groups)
             is_limited = is_limited or machine.is_behind or waiters_are_blocked(machine, tube.tube)
@@ -531,19 +537,19 @@ def _retried_by(outcome: Outcome) -> int:
     return outcome.retried if isinstance(outcome, JobsRetried) else 0
 
 
-def _workers_of_suspects(machine: Machine) -> list[str | None]:
-    """Return the worker of each reserved suspect, unless the rule for suspects does not apply to it."""
+def _suspects_by_worker(machine: Machine) -> Counter[str | None]:
+    """Return the number of reserved suspects of each worker to which the rule for suspects applies."""
     held = (job.reservation for job in machine.jobs.store.jobs.values() if job.is_suspect)
-    return [
+    return Counter(
         name for one in held if one and not one.is_front and (name := one.worker or one.session)
-    ]
+    )
 
 
 def waiters_are_blocked(machine: Machine, name: str) -> bool:
-    """Return whether only suspects are ready in a tube, and each of its waiters has one already."""
-    tube, busy = machine.jobs.store.tubes[name], _workers_of_suspects(machine)
+    """Return whether only suspects are ready in a tube, and each of its waiters has its part of them."""
+    tube, held = machine.jobs.store.tubes[name], _suspects_by_worker(machine)
     return all(job.is_suspect for job in tube.ready.after()) and all(
-        (one.worker or one.session) in busy for one in tube.waiters
+        held[one.worker or one.session] > len(tube.ready) // 4 for one in tube.waiters
     )
 
 

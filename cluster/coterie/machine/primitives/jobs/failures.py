@@ -4,12 +4,14 @@ If a process dies, all its reservations time out, and the cluster cannot know wh
 towards `max_failures` only if the job was the only one of its worker. Otherwise:
 
 1. The jobs return after different delays, so that few of them meet again.
-2. A job whose workers keep dying is a *suspect*. A worker gets one suspect at a time, beside other jobs (`workers.py`).
+2. A job whose workers keep dying is a *suspect*. Beside other jobs, a worker holds one suspect, and a quarter of
+   those that are ready (`workers.py`).
 3. A suspect is given up after a few more deaths, with or without neighbours.
 
-A job that kills its process soon is a suspect, and then cannot kill another suspect. So it is given up, and its
-neighbours are not. There are two prices. The suspects of a worker finish one after another. And if new killers keep
-arriving, or workers keep dying for other reasons, a healthy suspect can be given up.
+A job that kills its process soon is a suspect, and then rarely meets another suspect. So it is given up, and its
+neighbours are not. If many suspects are ready, the cause is more likely a bad deployment, so they may run together.
+There are two prices. The last suspects of a worker finish one after another. And if new killers keep arriving, or
+workers keep dying for half an hour, healthy suspects are given up.
 """
 
 from __future__ import annotations

@@ -26,15 +26,17 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
-from typing import get_args
 
 from msgspec.structs import asdict, replace
 
 from coterie.api import limits
 from coterie.api.failures import SESSION_EXPIRED
 from coterie.api.jobs import (
+    DEFAULT_RETRIED_STATES,
     LISTED_STATES,
+    RETRIED_STATES,
     STATES,
+    SUSPECTS,
     BlockedJob,
     CancelJob,
     CancelKey,
@@ -62,7 +64,6 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
-    RetriedState,
     RetryJobs,
     ReturnJob,
     ScheduledBy,
@@ -100,7 +101,7 @@ from coterie.machine.primitives.jobs.tubes import (
     TubeQueueEntry,
     content_bytes,
 )
-from coterie.machine.primitives.jobs.views import JobViews, state_of
+from coterie.machine.primitives.jobs.views import JobViews, is_in
 from coterie.machine.primitives.jobs.workers import key_of
 
 _NOTHING = Reserved(())
@@ -403,8 +404,9 @@ class Jobs(WallTimePrimitive):
         store, tube = self.store, self.store.tubes.get(command.tube)
         if tube is None:
             return JobsRetried(command.tube, 0, 0)
-        default = ("failed", "retrying") if command.ids is None else get_args(RetriedState)
-        states = default if command.state is None else (command.state,)
+        states = DEFAULT_RETRIED_STATES if command.ids is None else RETRIED_STATES
+        if command.state is not None:
+            states = (SUSPECTS if command.state == "ready" else command.state,)
         retried, blocked, selection = 0, [], self._selection(command, states)
         if takes_all_failed := command.ids is None and "failed" in states:
             selection = self._selection(command, states[1:])
@@ -453,7 +455,7 @@ class Jobs(WallTimePrimitive):
         for id in self._core.budget.some(selection.ids):
             self._core.budget.spend(2)
             selection.left -= 1
-            if (job := self.views.find(id, tube)) is not None and state_of(job) in states:
+            if (job := self.views.find(id, tube)) is not None and is_in(job, states):
                 yield id
 
     def cancel(self, command: CancelJob, _: RequestId) -> Cancelled | Refusal:
@@ -578,8 +580,10 @@ class Jobs(WallTimePrimitive):
         if isinstance(worker, Refusal):
             return worker
         assert worker is not None
-        with_suspects = self.store.workers.takes_suspect(key_of(worker.principal, session))
-        return None if tube and tube.next_job(with_suspects=with_suspects) else _NOTHING
+        if tube is None:
+            return _NOTHING
+        with_suspects = self.store.workers.takes_suspect(key_of(worker.principal, session), tube)
+        return None if tube.next_job(with_suspects=with_suspects) else _NOTHING
 
     def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Yield the waiters ahead. Holders of jobs do not block others."""

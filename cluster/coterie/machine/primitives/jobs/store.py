@@ -421,7 +421,7 @@ class JobStore:
         self.emit("due", job)
 
     def retry(self, job: Job) -> None:
-        """Make a failed, retrying or delayed job ready, with all its attempts available again. It has no `key_holder`."""
+        """Make a job ready, with all its attempts and without suspicion. It is not reserved, and has no `key_holder`."""
         self.dequeue(job)
         self.order.bring_forward(job)
         past = job.counters
@@ -443,8 +443,7 @@ class JobStore:
         session = taker.session
         name = taker.name or (None if session is None else session.id)
         key = key_of(taker.principal, name, is_front=taker.is_front)
-        with_suspects = self.workers.takes_suspect(key)
-        if not (firsts := self._offers(tubes, taker, with_suspects)):
+        if not (firsts := self._offers(tubes, taker, key)):
             return ()
         if session is not None:
             # The queue entry of a waiting session is counted until it gets its first job.
@@ -461,22 +460,22 @@ class JobStore:
             if len(taken) == limit:
                 break
             if key is not None and best.is_suspect:
-                with_suspects = False
-                firsts = self._offers(tubes, taker, with_suspects)
-            elif first := self._offer(best.tube, taker, with_suspects):
+                firsts = self._offers(tubes, taker, key)
+            elif first := self._offer(best.tube, taker, key):
                 heappush(firsts, first)
             if not firsts:
                 break
         return tuple(taken)
 
-    def _offers(self, tubes: Sequence[Tube], taker: Taker, with_suspects: bool) -> list[_Offer]:
+    def _offers(self, tubes: Sequence[Tube], taker: Taker, key: str | None) -> list[_Offer]:
         """Return a heap with the next job of each tube."""
         self.core.budget.spend(len(tubes))
-        offers = [offer for tube in tubes if (offer := self._offer(tube, taker, with_suspects))]
+        offers = [offer for tube in tubes if (offer := self._offer(tube, taker, key))]
         heapify(offers)
         return offers
 
-    def _offer(self, tube: Tube, taker: Taker, with_suspects: bool) -> _Offer | None:
+    def _offer(self, tube: Tube, taker: Taker, key: str | None) -> _Offer | None:
+        with_suspects = tube.suspects > 0 and self.workers.takes_suspect(key, tube)
         if (job := tube.next_job(self.core.budget, with_suspects=with_suspects)) is None:
             return None
         return job.priority, 0 if taker.is_front else tube.served, job.order, job
@@ -488,7 +487,7 @@ class JobStore:
             return tube.waiters[0]
         if tube.suspects and tube.next_job(budget, with_suspects=True):
             for entry in budget.some(tube.waiters, 8):
-                if self.workers.takes_suspect(worker_of(entry)):
+                if self.workers.takes_suspect(worker_of(entry), tube):
                     return entry
         return None
 

@@ -618,7 +618,7 @@ class Tube:
         if job.group is not None or job.entry > _BEFORE_SUSPECTS:
             job = None
         if self.suspects and with_suspects:
-            suspect = next(self.ready.after(_BEFORE_SUSPECTS))
+            suspect = next(self.ready_suspects())
             if suspect.group is None and (job is None or suspect.order < job.order):
                 job = suspect
         if self.groups is not None and (offer := self.groups.first(self, budget, with_suspects)):
@@ -626,6 +626,10 @@ class Tube:
             if job is None or (offered.priority, turn) < (job.priority, self.turn):
                 return offered
         return job
+
+    def ready_suspects(self, after: int | None = None) -> Iterator[Job]:
+        """Yield the ready suspects after an entry, which need not exist."""
+        return self.ready.after(max(after or 0, _BEFORE_SUSPECTS))
 
     def first_due(self) -> Job | None:
         """Return the delayed or retrying job that is due first."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
 from operator import attrgetter
@@ -15,6 +15,7 @@ from coterie.api.failures import MESSAGES, SHORTENED, LastError, with_message
 from coterie.api.jobs import (
     FINISHED_STATES,
     STATES,
+    SUSPECTS,
     AnyState,
     FailureGroup,
     JobNotFound,
@@ -35,6 +36,7 @@ from coterie.machine.primitives.jobs.tubes import (
     TIMED,
     Job,
     JobCounters,
+    Tube,
 )
 
 _NO_HISTORY = JobCounters()
@@ -93,19 +95,26 @@ class JobViews:
         retrying jobs are by due time, failed and reserved ones in the order in which that happened.
 
         Args:
+            state: a state, or `SUSPECTS` for the ready suspects.
             after: start after this `entry`, which need not exist.
         """
         if state in FINISHED_STATES:
             return self._store.finished.after(tube, state, after)
-        found = self._store.tubes.get(tube)
-        return iter(()) if found is None else found.queues[STATES.index(state)].after(after)
+        found: Tube | None = self._store.tubes.get(tube)
+        if found is None:
+            return iter(())
+        if state == SUSPECTS:
+            return found.ready_suspects(after)
+        return found.queues[STATES.index(state)].after(after)
 
     def count(self, tube: str, state: str) -> int:
-        """Return the number of jobs of a tube in one state."""
+        """Return the number of jobs that `in_state` yields."""
         if state in FINISHED_STATES:
             return self._store.finished.count(tube, state)
-        found = self._store.tubes.get(tube)
-        return 0 if found is None else len(found.queues[STATES.index(state)])
+        found: Tube | None = self._store.tubes.get(tube)
+        if found is None:
+            return 0
+        return found.suspects if state == SUSPECTS else len(found.queues[STATES.index(state)])
 
     def jobs(
         self,
@@ -200,6 +209,18 @@ class JobViews:
 def state_of(job: Job | FinishedJob) -> AnyState:
     """Return the name of the state of a job."""
     return STATES[job.state] if isinstance(job, Job) else job.state
+
+
+def is_in(job: Job | FinishedJob, states: Collection[str]) -> bool:
+    """Return whether a job is in one of the states of a selector, which can include `SUSPECTS`."""
+    if state_of(job) in states:
+        return True
+    return (
+        SUSPECTS in states
+        and isinstance(job, Job)
+        and job.is_suspect
+        and job.state in {READY, RETRYING}
+    )
 
 
 def error_of(job: Job | FinishedJob) -> LastError | None:

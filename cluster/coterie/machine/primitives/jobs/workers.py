@@ -1,4 +1,4 @@
-"""The reservations of each worker, so that it gets one suspect at a time; see `failures.py`.
+"""The reservations of each worker, so that it gets few suspects at a time; see `failures.py`.
 
 The rule does not apply to a worker without a name or a session, or to the clients of beanstalkd and goyaad. Each of
 their jobs counts as their only one.
@@ -11,7 +11,10 @@ from typing import Final
 import msgspec
 
 from coterie.machine.kernel.core import Core
-from coterie.machine.primitives.jobs.tubes import KIND, Reservation, TubeQueueEntry
+from coterie.machine.primitives.jobs.tubes import KIND, Reservation, Tube, TubeQueueEntry
+
+_SUSPECTS_PART: Final = 4
+"""A worker can hold one suspect, and this part of those that are ready in a tube."""
 
 _NEXT_SUSPECT: Final = "next suspect"
 """The kind of pending work that offers suspects to a worker whose suspect has ended."""
@@ -45,9 +48,11 @@ class Workers:
         self._waits: dict[str, dict[int, TubeQueueEntry]] = {}
         core.settlers[_NEXT_SUSPECT] = self._offer_suspects
 
-    def takes_suspect(self, key: str | None) -> bool:
-        """Return whether a worker may get a suspect now."""
-        return key not in self._loads or not self._loads[key].suspects
+    def takes_suspect(self, key: str | None, tube: Tube) -> bool:
+        """Return whether a worker may get a suspect of a tube now."""
+        return (
+            key not in self._loads or self._loads[key].suspects <= tube.suspects // _SUSPECTS_PART
+        )
 
     def add(self, reservation: Reservation, is_suspect: bool) -> None:
         """Count a reservation, and mark it and the worker's other ones as shared."""
