@@ -65,8 +65,10 @@ class Bench:
     def put(self, job: int = 1, delay_ms: int = 0, key: str | None = None) -> None:
         self.apply(PutJob("t", b"", delay_ms=delay_ms, key=key), JobPut(job, "t", "ready"))
 
-    def reserve(self, token: int, now_ms: int = 0, session: str | None = None) -> None:
-        one = Reservation(1, "t", b"", True, token, 1_000, 0, 1, None)
+    def reserve(
+        self, token: int, now_ms: int = 0, session: str | None = None, due_at_ms: int = 0
+    ) -> None:
+        one = Reservation(1, "t", b"", True, token, 1_000, 0, 1, None, due_at_ms=due_at_ms)
         self.apply(ReserveJobs(("t",), session), Reserved((one,)), now_ms)
 
 
@@ -98,8 +100,13 @@ def test_two_concurrent_workers_are_detected(bench: Bench) -> None:
 def test_an_early_job_is_detected() -> None:
     bench = Bench()
     bench.put(delay_ms=100)
-    bench.reserve(5, 99)
+    bench.reserve(5, 99, due_at_ms=100)
     assert bench.violations == ["no job early"]
+
+
+def test_a_changed_due_time_is_detected(bench: Bench) -> None:
+    bench.reserve(5, due_at_ms=1)
+    assert bench.violations == ["the times of a job"]
 
 
 def test_a_cancelled_job_that_is_reserved_is_detected(bench: Bench) -> None:

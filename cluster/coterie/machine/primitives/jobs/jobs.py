@@ -112,7 +112,7 @@ class _Selection:
     """The jobs of a retry or a purge, and how many of them it has not examined yet."""
 
     ids: Iterator[int]
-    left: int
+    remaining: int
 
 
 class Jobs(WallTimePrimitive):
@@ -183,13 +183,15 @@ class Jobs(WallTimePrimitive):
                 store.cancel(replaced)
             else:
                 store.take_key(replaced)
-        delay_ms, at_ms = store.delay_of(command)
+        delay_ms, at_ms = 0, None
         due_at_ms = wall_ms = core.wall_ms
         shift_ms = store.order.shift_ms()
         if command.at_ms is not None:
+            delay_ms, at_ms = store.delay_of(command)
             due_at_ms = command.at_ms
             delay_ms = delay_ms and store.delay_after_equal_dates(delay_ms, due_at_ms)
-        elif delay_ms or command.overdue_ms:
+        elif command.delay_ms or command.overdue_ms:
+            delay_ms, at_ms = store.delay_of(command)
             due_at_ms += delay_ms - command.overdue_ms
             if command.in_put_order:
                 shift_ms -= delay_ms
@@ -217,8 +219,8 @@ class Jobs(WallTimePrimitive):
         if core.accounts.ceilings.by_role:
             store.finished.trim(core.principal)
         tube.total += 1
-        self.store.emit("put", job)
-        self.store.make_ready(job, delay_ms, at_ms)
+        store.emit("put", job)
+        store.make_ready(job, delay_ms, at_ms)
         return JobPut(job.id, name, STATES[job.state])
 
     def put_for(self, principal: str, command: PutJob, schedule: ScheduledBy) -> Refusal | None:
@@ -410,7 +412,7 @@ class Jobs(WallTimePrimitive):
         retried, blocked, selection = 0, [], self._selection(command, states)
         if takes_all_failed := command.ids is None and "failed" in states:
             selection = self._selection(command, states[1:])
-            selection.left += store.failed.count_retriable(tube)
+            selection.remaining += store.failed.count_retriable(tube)
             selection.ids = chain((job.id for job in store.failed.retriable(tube)), selection.ids)
         for id in self._some(selection, command.tube, states):
             if (holder := store.jobs[id].key_holder) is None:
@@ -418,12 +420,12 @@ class Jobs(WallTimePrimitive):
                 retried += 1
             else:
                 blocked.append(BlockedJob(id, holder))
-        if takes_all_failed and not selection.left:
+        if takes_all_failed and not selection.remaining:
             for job in islice(tube.queues[FAILED].after(), limits.BLOCKED_JOBS_NAMED_MAX):
                 self._core.budget.spend(1)
                 if (holder := job.key_holder) is not None:
                     blocked.append(BlockedJob(job.id, holder))
-        return JobsRetried(command.tube, retried, selection.left, tuple(blocked))
+        return JobsRetried(command.tube, retried, selection.remaining, tuple(blocked))
 
     def purge(self, command: PurgeTube, _: RequestId) -> TubePurged | Refusal:
         """Delete jobs of a tube, including reserved ones, whose tokens become stale."""
@@ -435,7 +437,7 @@ class Jobs(WallTimePrimitive):
         for id in self._some(selection, command.tube, states):
             self.store.purge(id)
             purged += 1
-        return TubePurged(command.tube, purged, selection.left)
+        return TubePurged(command.tube, purged, selection.remaining)
 
     def _selection(self, command: RetryJobs | PurgeTube, states: Sequence[str]) -> _Selection:
         """Return the ids of a command, or else the jobs of its tube in these states."""
@@ -454,7 +456,7 @@ class Jobs(WallTimePrimitive):
         """Yield as many selected ids as one request may change, without the jobs that are in other states."""
         for id in self._core.budget.some(selection.ids):
             self._core.budget.spend(2)
-            selection.left -= 1
+            selection.remaining -= 1
             if (job := self.views.find(id, tube)) is not None and is_in(job, states):
                 yield id
 
