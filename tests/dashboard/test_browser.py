@@ -433,6 +433,18 @@ async def test_ids_suspects_and_blocked_jobs_on_a_phone(api: Api, page: Page) ->
     await expect(page.locator("td:first-child a")).to_have_text(["#2"])
     await visit(page, f"job?id={django_id}", "Job #2")
     await expect(main).to_contain_text("This job is a suspect")
+    await visit(page, "tube?name=shop", "shop")
+    await _act(main, "Retry suspects", "Retried 1 job")
+
+
+async def test_a_retry_names_the_job_that_has_the_key(api: Api, page: Page) -> None:
+    await api.post("/v1/tubes/shop/jobs", {"body": "old", "key": "order-4711"})
+    await api.post("/v1/jobs/1/fail", {"force": True})
+    await api.post("/v1/tubes/shop/jobs", {"body": "new", "key": "order-4711"})
+    main = page.get_by_role("main")
+    await page.goto(f"{_url(api)}#/tube?name=shop&state=failed")
+    await expect(main).to_contain_text("blocked by #2, which has its key")
+    await _act(main, "Retry all", "job #1 stays failed, because job #2 has its key")
 
 
 async def test_the_overview_warns_of_a_token_that_expires(

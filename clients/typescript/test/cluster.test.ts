@@ -145,7 +145,10 @@ test("retry and purge change only the selected jobs", async () => {
   await client.putMany(tube, Array(5100).fill("x"), { delayMs });
   await assert.rejects(client.purgeJobs({ tube, id: "" }), (error) => isProblem(error, "bad_request"));
   await assert.rejects(client.purgeJobs({ tube, key: undefined } as { tube: string }), /key is undefined/);
-  await assert.rejects(client.call("purgeTube", { tube, ids: undefined } as { tube: string }), /ids is undefined/);
+  await assert.rejects(
+    client.call("purgeTube", { tube, ids: undefined } as { tube: string }),
+    /ids is undefined/,
+  );
   assert.equal((await client.call("purgeTube", { tube, ids: [] })).purged, 0);
   assert.equal(await client.retryJobs({ tube }), 0);
   assert.equal(await client.retryJobs({ tube, id: String(job) }), 1);
@@ -153,13 +156,13 @@ test("retry and purge change only the selected jobs", async () => {
 });
 
 test("a retry reports the job that has the key of a failed one", async () => {
-  const { promise: reported, resolve: onError } = Promise.withResolvers<Error>();
-  await using client = new Client({ ...patient, onError });
+  const reported: string[] = [];
+  await using client = new Client({ ...patient, onError: (error) => reported.push(error.message) });
   const { job } = await client.put("taken", "old", { key: "order" });
   await client.call("failJob", { job, force: true });
   const other = await client.put("taken", "new", { key: "order" });
   assert.equal(await client.retryJobs({ tube: "taken" }), 0);
-  assert.equal((await reported).message, `job ${job} of "taken" stays failed: job ${other.job} has its key`);
+  assert.deepEqual(reported, [`job ${job} of "taken" stays failed: job ${other.job} has its key`]);
 });
 
 test("a kept job has the return value, unless that cannot be stored", async () => {

@@ -88,7 +88,8 @@ export function describe(selector) {
  */
 export function retryAll(selector, label = "Retry all") {
   // A delayed job can be a reminder for next month, so the user has to name its state or its id.
-  const listed = selector.state?.split(",") ?? RETRIED_STATES.filter((one) => selector.id || one !== "delayed");
+  const listed =
+    selector.state?.split(",") ?? RETRIED_STATES.filter((one) => selector.id || one !== "delayed");
   const state = listed.filter((one) => RETRIED_STATES.includes(one)).join(",");
   return state ? changeAll("retry", { ...selector, state }, label) : null;
 }

@@ -133,7 +133,8 @@ SETTINGS = {
     (operation.call, path): field
     for operation in OPERATIONS
     for path, field in optional_fields(operation.body)
-    if field.default is KEEP or operation.method == "PUT"
+    if operation.method == "PUT"
+    or (field.default is KEEP and field.name not in operation.command.selectors)
 }
 
 

@@ -184,7 +184,8 @@ async function failures(reader, tube, limit) {
       link(`#${example}`, "job", { id: example }),
       small(shorten(message, 120)),
     ],
-    Actions: ({ name, error, count: jobs }) => retryAll({ tube, name, error, state: FAILURE_STATES }, `Retry ${count(jobs, "job")}`),
+    Actions: ({ name, error, count: jobs }) =>
+      retryAll({ tube, name, error, state: FAILURE_STATES }, `Retry ${count(jobs, "job")}`),
   });
   const more = limit < GROUPS_MAX && html`<a href=${changed({ groups: "all" })}>Show them</a>`;
   return rows && section("Failures", rows, !complete && hint("There are more kinds of failure. ", more));
@@ -284,7 +285,10 @@ export async function job(reader, { id = "" }) {
         link(tube, "tube", { name: tube }),
         hasFailed && [" · ", listGroup("Jobs with the same name and error", tube, group)],
       ],
-      [actionsOf(job), hasFailed && retryAll({ tube, ...group, state: FAILURE_STATES }, "Retry all of this kind")],
+      [
+        actionsOf(job),
+        hasFailed && retryAll({ tube, ...group, state: FAILURE_STATES }, "Retry all of this kind"),
+      ],
     ),
     job.suspect && notice("warning", `This job is a suspect. ${SUSPECTS}`),
     facts({

@@ -241,6 +241,8 @@ class _Rows:
         for record in records:
             tube = store.tubes[record.tube]
             job = _JOB.load(record, tube=tube)
+            if job.due_at_ms == job.created_at_ms:
+                job.due_at_ms = job.created_at_ms  # One object, as after the put, saves 32 bytes.
             store.add(job)
             if job.state == READY:
                 job.mark_ready()
