@@ -83,8 +83,8 @@ def test_the_lowest_ceiling_of_all_tokens_of_a_principal_applies() -> None:
     drive = Drive()
     drive.ask(
         PutJob("mail", b""),
-        SetRole("small", (), memory_limit=5_000),
-        SetRole("large", (), memory_limit=8_000),
+        SetRole("small", (), memory_limit=5_500),
+        SetRole("large", (), memory_limit=8_500),
         SetToken("a", DIGEST, "ann", ("small", "large")),
         SetToken("b", DIGEST, "ann", ("small",)),
     )
@@ -103,7 +103,7 @@ def test_the_lowest_ceiling_of_all_tokens_of_a_principal_applies() -> None:
 def test_the_ceiling_outlasts_the_last_token() -> None:
     """Schedules put jobs without a token."""
     drive = Drive()
-    drive.ask(PutJob("mail", b""), SetRole("small", (), memory_limit=5_000))
+    drive.ask(PutJob("mail", b""), SetRole("small", (), memory_limit=5_500))
     drive.one(SetToken("a", DIGEST, "ann", ("small",)))
     assert 0 < puts(drive, "ann") < 20
     drive.one(DeleteToken("a"))
@@ -138,7 +138,7 @@ def test_the_deletion_of_a_token_can_pause_schedules_in_steps(
 @pytest.mark.parametrize(("role", "principal"), [("cert:ann", "cert:ann"), ("old", "fronts:old")])
 def test_clients_without_a_stored_token_have_a_ceiling(role: str, principal: str) -> None:
     drive = Drive()
-    drive.ask(PutJob("mail", b""), SetRole(role, (), memory_limit=5_000))
+    drive.ask(PutJob("mail", b""), SetRole(role, (), memory_limit=5_500))
     assert puts(drive, principal) == 5
 
 
