@@ -703,8 +703,12 @@ def _finish(client: Client, one: Reservation) -> Part:
         yield from client.call(ReleaseJob(job, token, rng.choice((None, 4)), error=error, **when))
         if one.max_failures in {1, 2} and rng.random() < 0.7:
             yield from client.call(RetryJobs(one.tube, ids=(job,) if job % 2 else None))
-    elif draw < 0.32:
+    elif draw < 0.32 or (one.key and draw < 0.5):
         yield from client.call(FailJob(job, token))
+        if one.key and rng.random() < 0.7:
+            # The program puts it again, and an operator retries the old one.
+            yield from client.call(PutJob(one.tube, b"again", ttr_ms=1_000, key=one.key))
+            yield from client.call(RetryJobs(one.tube, "failed", rng.choice((None, (job,)))))
         if rng.random() < 0.7:
             yield from client.call(rng.choice((KickJob, ReserveJob, CancelJob))(job))
     else:
