@@ -24,6 +24,7 @@ from coterie.api import (
     limits,
     locks,
     rooms,
+    schedules,
     semaphores,
     sessions,
     tasks,
@@ -37,8 +38,8 @@ from coterie.api.schema.levels import RaiseLevel
 from coterie.machine.kernel import deadlines as timers
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
 from coterie.machine.machine import Machine
-from coterie.node import schedules
 from coterie.node.batcher import Batcher
+from coterie.node.schedules import answer
 from coterie.wire import commands as codec
 from coterie.wire.frames import ForwardedRequest
 
@@ -546,8 +547,6 @@ def large_bodies_and_keys_that_are_ids(s: State) -> None:
 
 # Tasks.
 
-HOURLY = tasks.Schedule(HOUR, 0, "", "", tasks.ALLOW, HOUR, 0)
-
 
 def _put(names: Iterable[str], pool: str = "p", **options: Any) -> tasks.PutTasks:
     return tasks.PutTasks(pool, tuple(tasks.NewTask(name, **options) for name in names))
@@ -561,6 +560,7 @@ def _put(names: Iterable[str], pool: str = "p", **options: Any) -> tasks.PutTask
     tasks.FinishTasks,
     tasks.ReleaseTasks,
     tasks.LeavePool,
+    tasks.RunTask,
     timers.TASK_RETRY,
 )
 def a_full_pool(s: State) -> None:
@@ -573,6 +573,7 @@ def a_full_pool(s: State) -> None:
     s.build(tasks.Work(id, "p", wait_ms=LONG) for id in ids[len(busy) :])
     s.send([tasks.FinishTasks(busy[0], "p", first)])
     s.send([tasks.ReleaseTasks(busy[1], "p", second, HOUR, ERROR)])
+    s.send(tasks.RunTask("p", id) for id, _ in second[::2])
     s.send(tasks.RevokeTasks("p", token) for _, token in third)
     s.send(tasks.RemoveTask("p", id) for id, _ in third)
     s.wait("retries are due", HOUR)
@@ -585,59 +586,57 @@ def a_full_pool(s: State) -> None:
 
 
 @case(tasks.Work, RetireWorker)
-def workers_that_name_their_tasks(s: State) -> None:
+def workers_of_permanent_tasks(s: State) -> None:
     names, (first, *ids) = s.names(limits.TASKS_PER_POOL_MAX), s.open(limits.WORKERS_PER_POOL_MAX)
-    s.build([_put(names), tasks.PutTasks("p", (), give_back=True), tasks.Work(first, "p")])
-    length, selective = len(s.range(limits.TASKS_PER_ONLY_MAX)), ids[: len(ids) // 50]
-    lists = [(names * 2)[at * length // 3 :][:length] for at in range(len(selective))]
-    s.build(tasks.Work(id, "p", 0) for id in ids[len(selective) :])
-    s.build(tasks.Work(id, "p", 0, only=only) for id, only in zip(selective, lists, strict=True))
+    s.build([_put(names, permanent=True), tasks.PutTasks("p", (), give_back=True)])
+    [worked] = s.build([tasks.Work(first, "p")])
+    s.build(tasks.Work(id, "p", 0) for id in ids)
     s.send([tasks.Work(first, "p")] * 20, "with a surplus")
     s.send(tasks.Work(id, "p") for id in ids[-100:])
-    s.send((tasks.Work(id, "p", only=names[-length:]) for id in selective), "with other names")
-    s.send(RetireWorker(session=id, pool="p") for id in selective[::2])
-    s.send(map(sessions.CloseSession, selective))
+    s.send([tasks.FinishTasks(None, "p", tuple((one.id, None) for one in worked.tasks))], "by id")
+    s.send(RetireWorker(session=id, pool="p") for id in ids[-200::2])
+    s.send(map(sessions.CloseSession, ids[-200:]))
 
 
-@case(tasks.SetSlot, tasks.PauseTask, tasks.RunTask, timers.TASK_SLOT)
+# Schedules.
+
+HOURLY = schedules.Timing(HOUR, overlap=schedules.ALLOW, catchup_ms=HOUR)
+
+
+@case(
+    schedules.SetSchedule,
+    schedules.DeleteSchedule,
+    schedules.RunSchedule,
+    schedules.SetSlot,
+    timers.SCHEDULE_SLOT,
+)
 def many_schedules(s: State) -> None:
-    names, requested = s.names(limits.TASKS_PER_POOL_MAX), s.machine.tasks.slot_requests
-    some = names[: limits.TASKS_PER_COMMAND_MAX]
-    s.send([_put(some[:600], schedule=HOURLY, named=2**20 - 2)], "new")
-    s.build([_put(names, schedule=HOURLY)])
-    s.send(schedules.answer(one, s.wall_ms) for one in requested(0, 1_000))
-    s.build(schedules.answer(one, s.wall_ms) for one in requested(0, len(names)))
+    names, requested = s.names(MANY), s.machine.schedules.slots.requests
+    some, job = names[:500], schedules.JobTemplate("t", bytes(1_000))
+    s.send((schedules.SetSchedule(name, HOURLY, job, named=2**17 - 2) for name in some), "new")
+    s.build(schedules.SetSchedule(name, HOURLY, job) for name in names)
+    s.send(answer(one, s.wall_ms) for one in requested(0, 1_000))
+    s.build(answer(one, s.wall_ms) for one in requested(0, len(names)))
     s.wait("slots are due", 0, HOUR)
     s.wait("the clock is set back", 0, -HOUR)
-    s.build(tasks.RunTask("p", name) for name in some * (limits.RUNS_PER_TASK_MAX - 2))
-    s.send(tasks.RunTask("p", name) for name in some)
-    [session] = s.open()
-    s.send([tasks.Work(session, "p", only=some)])
+    s.build(map(schedules.RunSchedule, some * (limits.RUNS_PER_SCHEDULE_MAX - 2)))
+    s.send(map(schedules.RunSchedule, some))
+    s.send((schedules.SetSchedule(name, paused=True, named=1) for name in some), "paused")
     s.send(
-        [
-            tasks.FinishTasks(
-                None, "p", tuple((name, None) for name in some[: limits.TASKS_PER_WORKER_MAX])
-            )
-        ],
-        "of others",
+        (schedules.SetSchedule(name, HOURLY, replace(job, key=name)) for name in some), "changed"
     )
-    s.send([tasks.LeavePool(session, "p")])
-    [outcome] = s.send([_put(some, schedule=HOURLY, paused=True)], "paused")
-    s.send([_put(some[: getattr(outcome, "most", 1)], schedule=HOURLY, paused=True)], "paused")
-    s.send(tasks.PauseTask("p", name, False) for name in some)
     s.build([access.SetToken("a", "0" * 64, "p", ())])
     s.send([access.DeleteToken("a", pause_schedules=True)], "pauses schedules")
-    s.send([tasks.RemovePool("p")])
+    s.send(map(schedules.DeleteSchedule, some))
 
 
 @case()
-def schedules_that_put_jobs(s: State) -> None:
-    names, schedule = s.names(limits.TASKS_PER_POOL_MAX), replace(HOURLY, overlap=tasks.BUFFER)
-    template = tasks.JobTemplate("t", group="g" * 200, keep_ms=HOUR, retry=jobs.Retry(1))
-    put = _put(names, schedule=schedule)
-    s.build([tasks.PutTasks("p", put.tasks, jobs=tuple((name, template) for name in names))])
-    s.send(tasks.RunTask("p", name) for name in names)
-    s.build(tasks.RunTask("p", name) for name in names * 2)
+def the_jobs_of_schedules(s: State) -> None:
+    names, timing = s.names(MANY), replace(HOURLY, overlap=schedules.BUFFER)
+    job = schedules.JobTemplate("t", group="g" * 200, keep_ms=HOUR, retry=jobs.Retry(1))
+    s.build(schedules.SetSchedule(name, timing, job) for name in names)
+    s.send(map(schedules.RunSchedule, names))
+    s.build(map(schedules.RunSchedule, names * 2))
     reserved = s.build([jobs.ReserveJobs(("t",), limit=1_000)] * (1 + len(names) // 1_000))
     held = ((one.job, one.token) for each in reserved for one in each.jobs)
     s.send(jobs.DeleteJob(*one) for one in islice(held, len(names) // 4))

@@ -320,47 +320,47 @@ groups:
           runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#workers-die"
 
       - alert: CoterieScheduleFailing
-        expr: max by (job, pool) (last_over_time(coterie_warning{reason="schedule_failing"}[1m]))
+        expr: max by (job, schedule) (last_over_time(coterie_warning{reason="schedule_failing"}[1m]))
         for: 3m
         labels: {severity: warning}
         annotations:
-          summary: "Failing schedule: {{ $labels.pool }} in {{ $labels.job }}"
+          summary: "Failing schedule: {{ $labels.schedule }} in {{ $labels.job }}"
           description: "`coterie status` shows the cause and the remedy."
           runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#failing-schedule"
 
-      - alert: CoterieRunsFailed
-        expr: max by (job, pool) (last_over_time(coterie_warning{reason="runs_failed"}[1m]))
+      - alert: CoterieTasksFailed
+        expr: max by (job, pool) (last_over_time(coterie_warning{reason="tasks_failed"}[1m]))
         for: 0s
         labels: {severity: warning}
         annotations:
-          summary: "Failed runs: {{ $labels.pool }} in {{ $labels.job }}"
+          summary: "Failed tasks: {{ $labels.pool }} in {{ $labels.job }}"
           description: "`coterie status` shows the cause and the remedy."
-          runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#failed-runs"
+          runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#failed-tasks"
 
       - alert: CoterieScheduleLate
-        expr: max by (job, pool) (last_over_time(coterie_warning{reason="schedule_late"}[1m]))
+        expr: max by (job, schedule) (last_over_time(coterie_warning{reason="schedule_late"}[1m]))
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Late run: {{ $labels.pool }} in {{ $labels.job }}"
+          summary: "Late run: {{ $labels.schedule }} in {{ $labels.job }}"
           description: "`coterie status` shows the cause and the remedy."
           runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#late-run"
 
       - alert: CoterieRunOverdue
-        expr: max by (job, pool) (last_over_time(coterie_warning{reason="run_overdue"}[1m]))
+        expr: max by (job, schedule) (last_over_time(coterie_warning{reason="run_overdue"}[1m]))
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Run does not end: {{ $labels.pool }} in {{ $labels.job }}"
+          summary: "Run does not end: {{ $labels.schedule }} in {{ $labels.job }}"
           description: "`coterie status` shows the cause and the remedy."
           runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#run-does-not-end"
 
       - alert: CoterieRunsMissed
-        expr: max by (job, pool) (last_over_time(coterie_warning{reason="runs_missed"}[1m]))
+        expr: max by (job, schedule) (last_over_time(coterie_warning{reason="runs_missed"}[1m]))
         for: 0s
         labels: {severity: warning}
         annotations:
-          summary: "Missed runs: {{ $labels.pool }} in {{ $labels.job }}"
+          summary: "Missed runs: {{ $labels.schedule }} in {{ $labels.job }}"
           description: "`coterie status` shows the cause and the remedy."
           runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#missed-runs"
 

@@ -124,6 +124,7 @@ nav:
       - primitives/fifos.md
       - primitives/rooms.md
       - primitives/jobs.md
+      - primitives/schedules.md
       - primitives/tasks.md
       - primitives/elections.md
       - primitives/watch.md
@@ -208,6 +209,7 @@ nav:
           - coterie resources: reference/cli/resources.md
           - coterie roles: reference/cli/roles.md
           - coterie rooms: reference/cli/rooms.md
+          - coterie schedules: reference/cli/schedules.md
           - coterie semaphore: reference/cli/semaphore.md
           - coterie semaphores: reference/cli/semaphores.md
           - coterie serve: reference/cli/serve.md

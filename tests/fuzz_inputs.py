@@ -26,16 +26,16 @@ def repeated(before: bytes, part: bytes, after: bytes = b"", most: int = 1 << 30
     return lambda size: before + part * min(size // len(part), most) + after
 
 
-def tasks(template: str) -> Make:
-    """Put tasks with different schedules; the template may use a minute, an hour and an offset."""
+def schedules(template: str) -> Make:
+    """Set different schedules in a batch; the template may use a minute, an hour and an offset."""
 
     def schedule(number: int) -> str:
         return template.format(minute=number % 60, hour=number // 60 % 24, offset=number % 12)
 
     def make(size: int) -> bytes:
-        numbers = range(min(size // (len(schedule(0)) + 36), 10_000))
-        body = {"tasks": [{"id": str(number), "schedule": schedule(number)} for number in numbers]}
-        return b"PUT /v1/pools/p/tasks " + json.dumps(body).encode()
+        numbers = range(min(size // (len(schedule(0)) + 50), 10_000))
+        calls = [{"call": f"PUT /v1/schedules/{n}", "cron": schedule(n)} for n in numbers]
+        return b"POST /v1/batch " + json.dumps({"commands": calls}).encode()
 
     return make
 
@@ -134,11 +134,11 @@ EXPENSIVE: dict[str, dict[str, Make]] = {
         "percent signs in a batch": repeated(
             b'POST /v1/batch {"commands":[{"call":"POST /v1/locks/', b"%", b'/acquire"}]}'
         ),
-        "cron lists": tasks("{minute} {hour} * * " + "1," * 42 + "1"),
-        "cron ranges that wrap": tasks("{minute} {hour} * * " + "6-0," * 20 + "1"),
-        "cron steps": tasks("*/1," * 21 + "1 {minute} {hour} * * *"),
-        "cron without a slot": tasks("{minute} {hour} */31 * 1#2"),
-        "time zones": tasks("TZ=Etc/GMT+{offset} * * * * *"),
+        "cron lists": schedules("{minute} {hour} * * " + "1," * 42 + "1"),
+        "cron ranges that wrap": schedules("{minute} {hour} * * " + "6-0," * 20 + "1"),
+        "cron steps": schedules("*/1," * 21 + "1 {minute} {hour} * * *"),
+        "cron without a slot": schedules("{minute} {hour} */31 * 1#2"),
+        "time zones": schedules("TZ=Etc/GMT+{offset} * * * * *"),
     },
     "credentials": {
         "deep JSON": repeated(b"", b"["),

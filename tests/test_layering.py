@@ -68,7 +68,7 @@ WALL_CLOCKS = (
     "gateway/routes/metrics.py",
     "cli/admin/backup.py",
     # The next runs of a schedule.
-    "cli/primitives/tasks.py",
+    "cli/primitives/schedules.py",
 )
 # One class in four layers, and the list of private names that they use.
 ENGINE = tuple(

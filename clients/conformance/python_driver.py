@@ -279,10 +279,8 @@ class Driver:
                 ]
             }
 
-    async def do_schedule(self, _: int, command: Command) -> None:
-        task = {"id": command["task"], "data": command.get("data")}
-        if "every_ms" in command:
-            task["schedule"] = f"{command['every_ms']}ms"
+    async def do_put_task(self, _: int, command: Command) -> None:
+        task = {"id": command["task"], **{key: command.get(key) for key in ("data", "permanent")}}
         await self.call(self.client.pool(command["pool"]).put, [task])
 
     async def do_work(self, id: int, command: Command) -> None:
@@ -309,10 +307,15 @@ class Driver:
             command["pool"],
             concurrency=command["concurrency"],
             ttl=seconds(command, "ttl_ms"),
-            retry="100ms",
+            retry=command.get("retry_ms", 100) / 1_000,
+            max_failures=command.get("max_failures", 25),
             max_run_time=seconds(command, "max_run_ms"),
         )
-        runner.task(self.function(id, lambda task: {"task": task.id, "data": task.data}))
+        runner.task(
+            self.function(
+                id, lambda task: {"task": task.id, "data": task.data, "permanent": task.permanent}
+            )
+        )
         self.run_service(id, runner)
 
     async def do_elect(self, id: int, command: Command) -> None:

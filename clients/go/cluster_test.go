@@ -118,7 +118,7 @@ func TestFailingJobsAreGivenUp(t *testing.T) {
 		client, tube := setUp(t)
 		body := bytes.Repeat([]byte{255}, 20_000)
 		put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: body}))
-		must(coterie.Call(t.Context(), client, api.SetTube{Tube: tube, Retry: &api.TubeRetryRule{Delay: -1, MaxFailures: new(int64(3))}}))
+		must(coterie.Call(t.Context(), client, api.SetTube{Tube: tube, Retry: &api.RetrySettings{Delay: -1, MaxFailures: new(int64(3))}}))
 		config := coterie.WorkerConfig{Tubes: []string{tube}}
 		go client.NewWorker(config, func(context.Context, *coterie.Job) error { return test.fail() }).Run(t.Context())
 		var job *api.JobView
@@ -442,7 +442,7 @@ func TestShutdownAndRunReturnAlthoughHandlersHang(t *testing.T) {
 		t.Errorf("the task is %s", task.State)
 	}
 
-	// They have kept their work. The job is done now; the task has no schedule, so it runs again.
+	// They have kept their work. The job is done now; the task was interrupted, so it runs again.
 	close(resume)
 	for _, service := range all {
 		service.Shutdown(t.Context())
@@ -451,6 +451,30 @@ func TestShutdownAndRunReturnAlthoughHandlersHang(t *testing.T) {
 	task := must(coterie.Call(t.Context(), client, getTask))
 	if !errors.Is(jobErr, api.ErrJobNotFound) || task.State != "free" || task.Failures != 0 {
 		t.Errorf("job: %v, task: %+v", jobErr, task)
+	}
+}
+
+func TestAScheduleIsPausedAndResumedAndKeepsItsJob(t *testing.T) {
+	t.Parallel()
+	client, name := setUp(t)
+	const body = `{"to":["ann",{"cc":null}]}`
+	job := api.ScheduleJob{Tube: name, Body: json.RawMessage(body), Group: "g"}
+	start := time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
+	must(coterie.Call(t.Context(), client, api.SetSchedule{Name: name, Every: time.Hour, Start: start, Job: job}))
+	for _, paused := range []bool{true, false} {
+		must(coterie.Call(t.Context(), client, api.SetSchedule{Name: name, Paused: &paused}))
+		set := must(coterie.Call(t.Context(), client, api.SetSchedule{Name: name, Job: api.ScheduleJob{Unset: []string{"group"}}}))
+		if set.Paused != paused {
+			t.Errorf("paused is %v; want %v", set.Paused, paused)
+		}
+	}
+	ran := must(coterie.Call(t.Context(), client, api.RunSchedule{Name: name}))
+	if put := must(coterie.Call(t.Context(), client, api.GetJob{Job: *ran.Job})); string(put.Body) != body || put.Group != "" {
+		t.Errorf("the job has the body %s and the group %q", put.Body, put.Group)
+	}
+	must(coterie.Call(t.Context(), client, api.DeleteSchedule{Name: name}))
+	if _, err := coterie.Call(t.Context(), client, api.GetSchedule{Name: name}); !errors.Is(err, api.ErrScheduleNotFound) {
+		t.Errorf("after the delete: %v", err)
 	}
 }
 

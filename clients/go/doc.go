@@ -1,5 +1,5 @@
-// Package coterie is a client for Coterie: locks, semaphores, tickets, elections, job queues and
-// scheduled tasks that keep working when a machine fails.
+// Package coterie is a client for Coterie: locks, semaphores, tickets, elections, job queues, schedules
+// and tasks that keep working when a machine fails.
 //
 //	client, err := coterie.New(coterie.Config{})
 //	…

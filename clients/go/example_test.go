@@ -175,6 +175,47 @@ func ExampleClient_NewWorker() {
 }
 
 // [end:jobs]
+// [start:schedules]
+
+func ExampleCall_schedule() {
+	ctx, client := connect()
+	defer client.Close()
+
+	type Report struct{ Format string }
+	_, err := coterie.Call(ctx, client, api.SetSchedule{
+		Name: "weekly-go", Cron: "0 6 * * MON", Timezone: "Europe/Berlin",
+		Job: api.ScheduleJob{Tube: "reports-go", Body: Report{Format: "pdf"}},
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer coterie.Call(ctx, client, api.DeleteSchedule{Name: "weekly-go"})
+	// Do not wait for Monday.
+	if _, err := coterie.Call(ctx, client, api.RunSchedule{Name: "weekly-go"}); err != nil {
+		log.Fatal(err)
+	}
+
+	written := make(chan string, 1)
+	config := coterie.WorkerConfig{Tubes: []string{"reports-go"}}
+	worker := client.NewWorker(config, func(ctx context.Context, job *coterie.Job) error {
+		var report Report
+		if err := job.Body.Decode(&report); err != nil {
+			return coterie.Permanent(err)
+		}
+		written <- job.Name + " " + report.Format
+		return nil
+	})
+	go func() {
+		fmt.Println(<-written)
+		worker.Shutdown(ctx)
+	}()
+	if err := worker.Run(ctx); err != nil {
+		log.Fatal(err)
+	}
+	// Output: weekly-go pdf
+}
+
+// [end:schedules]
 // [start:tasks]
 
 func ExampleClient_NewRunner() {
@@ -183,17 +224,16 @@ func ExampleClient_NewRunner() {
 
 	_, err := coterie.Call(ctx, client, api.PutTasks{Pool: "reports-go", Tasks: []api.TaskToPut{
 		{ID: "import 7", Data: "s3://in/7"},
-		{ID: "weekly", Schedule: &api.TaskSchedule{Cron: "0 6 * * 1", Timezone: "Europe/Berlin"}},
 	}})
 	if err != nil {
 		log.Fatal(err)
 	}
 
-	done := make(chan *coterie.Task, 2)
+	done := make(chan *coterie.Task, 1)
 	config := coterie.RunnerConfig{Pool: "reports-go", Concurrency: 4}
 	runner := client.NewRunner(config, func(ctx context.Context, task *coterie.Task) error {
 		done <- task
-		return nil // finishes the run; after an error, it is retried
+		return nil // finishes the task; after an error, it is retried
 	})
 	go func() {
 		task := <-done

@@ -57,7 +57,7 @@ type WorkerConfig struct {
 // reservation is renewed until handle returns; if it is lost, the context is cancelled.
 //
 // If handle returns nil, the job is done, even if the context was cancelled. After an error or a panic,
-// the tube decides when there is another attempt; see [api.TubeRetryRule]. [Permanent] gives the job up
+// the tube decides when there is another attempt; see [api.RetrySettings]. [Permanent] gives the job up
 // now, and [Postpone] delays it. An error after the worker was stopped does not count as a failure.
 func (c *Client) NewWorker(config WorkerConfig, handle func(context.Context, *Job) error) *Service {
 	return c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {

@@ -32,6 +32,7 @@ from coterie.client.rpc.requests import Response as Response
 from coterie.client.rpc.requests import Result as Result
 from coterie.client.rpc.responses import *  # noqa: F403
 from coterie.client.rpc.retry import Policy as Policy
+from coterie.client.schedules import AsyncSchedule as AsyncSchedule
 from coterie.client.semaphores import AsyncSemaphore as AsyncSemaphore
 from coterie.client.semaphores import AsyncUnits as AsyncUnits
 from coterie.client.session import AsyncSession as AsyncSession
@@ -49,6 +50,7 @@ from coterie.client.sync.client import Pool as Pool
 from coterie.client.sync.client import Resource as Resource
 from coterie.client.sync.client import Room as Room
 from coterie.client.sync.client import Runner as Runner
+from coterie.client.sync.client import Schedule as Schedule
 from coterie.client.sync.client import Semaphore as Semaphore
 from coterie.client.sync.client import Session as Session
 from coterie.client.sync.client import Task as Task

@@ -171,8 +171,8 @@ def test_a_short_watch_needs_a_cluster(shell: Shell) -> None:
 
 
 def test_a_skipped_run_is_not_a_success(shell: Shell) -> None:
-    shell.line("coterie tasks schedule reports weekly --every 7d")
-    assert [shell.line("coterie tasks run reports weekly").code for _ in range(2)] == [0, 1]
+    shell.line("coterie schedules set weekly --every 7d --tube reports")
+    assert [shell.line("coterie schedules run weekly").code for _ in range(2)] == [0, 1]
 
 
 @pytest.mark.long

@@ -27,6 +27,7 @@ MAKERS = frozenset(
         "resource",
         "room",
         "runner",
+        "schedule",
         "semaphore",
         "session",
         "stop",

@@ -470,7 +470,7 @@ async def test_many_tasks_are_put_in_parts(client: Any) -> None:
 async def test_an_error_after_the_first_part_of_the_tasks_is_not_definite(client: Any) -> None:
     pool, ids = client.pool("p"), [str(number) for number in range(1_200)]
     with pytest.raises(Indefinite, match="first 600 tasks were put") as caught:
-        await pool.put([*ids, {"id": "last", "schedule": "never"}])
+        await pool.put([*ids, {"id": "last", "permanent": "never"}])
     assert (caught.value.code, (await pool.show()).task_count) == ("bad_request", 600)
 
 
@@ -594,13 +594,9 @@ async def test_a_runner_processes_its_tasks(client: Any) -> None:
     @runner.task
     def do(task: Any) -> None:
         assert task.token > 0
-        done.append(task.id)
+        done.append(task.data or task.id)
         if done.count("a") == 1 and task.id == "a":
             raise ValueError("not yet")
-
-    @runner.task("c")
-    def do_c(task: Any) -> None:
-        done.append(task.data)
 
     running = asyncio.create_task(runner.run())
     while (await pool.show()).task_count:

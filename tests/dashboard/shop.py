@@ -23,8 +23,10 @@ PAGES = {
     "tube?name=mail": "mail",
     "job?id=1": "Job #1",
     "schedules": "Schedules",
-    "pool?name=reports": "reports",
-    "task?pool=reports&id=clean-up": "clean-up",
+    "schedule?name=clean-up": "clean-up",
+    "pools": "Tasks",
+    "pool?name=imports": "imports",
+    "task?pool=imports&id=prices": "prices",
     "workers": "Workers",
     "rooms": "Waiting rooms",
     "room?name=winter-sale": "winter-sale",
@@ -39,6 +41,7 @@ PAGES = {
 """The address of every page, with its heading."""
 
 WEBHOOK_BODY = {"event": "order.paid", "order": 2**63 - 25, "total": 80.0}
+DISK_FULL = {"type": "OSError", "message": "no space left on device"}
 TRACEBACK = """Traceback (most recent call last):
   File "/srv/shop/workers.py", line 41, in handle
     await deliver(job.body)
@@ -80,8 +83,13 @@ class Shop:
         for number, name in enumerate(names):
             meta = {"host": f"app-{number % 3 + 1}", "pid": 4711 + 37 * number}
             self.sessions[name] = await self.api.open("15m", name=name, meta=meta)
-        for step in (self._locks, self._jobs, self._tasks, self._queues, self._history, self._rest):
-            await step()
+        await self._locks()
+        await self._jobs()
+        await self._schedules()
+        await self._tasks()
+        await self._queues()
+        await self._history()
+        await self._rest()
         await self._workers()
         return self
 
@@ -144,25 +152,42 @@ class Shop:
             await self._call("POST tubes/thumbnails/jobs", body=f"photo-{number}.jpg", ttr="15m")
         await self._call("POST tubes/thumbnails/reserve", "worker-1")
 
-    async def _tasks(self) -> None:
+    async def _schedules(self) -> None:
         # Relative to now, so that no run becomes due during a test.
         now = datetime.now(UTC) - timedelta(hours=2)
-        schedules = {
-            "clean-up": {"every": "6h", "start": now.isoformat()},
-            "export": f"0 {now.hour} * * *",
-            "weekly-sales": f"30 {now.hour} * * MON",
-        }
-        tasks = [{"id": id, "schedule": schedule} for id, schedule in schedules.items()]
-        await self._call("PUT pools/reports/tasks", tasks=tasks)
-        for id in (*schedules, "weekly-sales"):
-            await self._call(f"POST pools/reports/tasks/{id}/run")
-        work = await self._call("POST pools/reports/work", "worker-1")
-        held = [{"id": task["id"], "token": task["token"]} for task in work["tasks"]]
-        await asyncio.sleep(self._pace_s)
-        await self._call("POST pools/reports/finish", "worker-1", tasks=held[:1])
-        error = {"type": "OSError", "message": "no space left on device"}
+        job = {"tube": "reports", "ttr": "15m"}
+        old_carts = job | {"body": {"table": "carts", "older_than_days": 30}}
+        for name, settings in {
+            "clean-up": {"every": "6h", "start": now.isoformat(), "job": old_carts},
+            "export": {"cron": f"0 {now.hour} * * *", "job": job},
+            "weekly-sales": {"cron": f"30 {now.hour} * * MON", "job": job},
+        }.items():
+            await self._call(f"PUT schedules/{name}", **settings)
+        busy = {"type": "TimeoutError", "message": "the database is busy"}
+        for name, length, verb, body in (
+            ("weekly-sales", 3, "delete", {}),
+            ("export", 1, "fail", {"error": DISK_FULL}),
+            ("clean-up", 2, "delete", {}),
+            ("clean-up", 4, "release", {"error": busy, "delay": "1h"}),
+            ("clean-up", 1, "delete", {}),
+        ):
+            run = await self._start_run(name)
+            await asyncio.sleep(length * self._pace_s / 2)
+            await self._call(f"POST jobs/{run['job']}/{verb}", token=run["token"], **body)
+        await self._start_run("clean-up")
+
+    async def _start_run(self, schedule: str) -> Any:
+        await self._call(f"POST schedules/{schedule}/run")
+        [job] = (await self._call("POST tubes/reports/reserve", "worker-1"))["jobs"]
+        return job
+
+    async def _tasks(self) -> None:
+        readers = [{"id": f"orders-{number}", "permanent": True} for number in range(2)]
+        await self._call("PUT pools/imports/tasks", tasks=[*readers, {"id": "prices"}])
+        prices = (await self._call("POST pools/imports/work", "worker-1"))["tasks"][-1]
+        held = [{"id": "prices", "token": prices["token"]}]
         await self._call(
-            "POST pools/reports/release", "worker-1", tasks=held[1:2], error=error, final=True
+            "POST pools/imports/release", "worker-1", tasks=held, error=DISK_FULL, final=True
         )
 
     async def _queues(self) -> None:
@@ -181,23 +206,7 @@ class Shop:
         await self._call(f"POST {first}/done", token=turn["token"])
 
     async def _workers(self) -> None:
-        """Add earlier runs of a schedule, a busy worker, and an idle one."""
-        for length, error in (
-            (2, None),
-            (4, {"type": "TimeoutError", "message": "the database is busy"}),
-            (1, None),
-            (2, None),
-        ):
-            await self._call("POST pools/reports/tasks/clean-up/run")
-            run = (await self._call("POST pools/reports/work", "worker-1"))["tasks"][-1]
-            await asyncio.sleep(length * self._pace_s / 2)
-            held = [{"id": run["id"], "token": run["token"]}]
-            if error:
-                await self._call(
-                    "POST pools/reports/release", "worker-1", tasks=held, error=error, final=True
-                )
-            else:
-                await self._call("POST pools/reports/finish", "worker-1", tasks=held)
+        """Add a busy worker, and an idle one."""
         await self._call("POST tubes/thumbnails/reserve", worker="resize.py@app-2:5120", limit=3)
         idle = {"tubes": ["invoices", "refunds"], "worker": "billing.py@app-1:4822", "wait": "10m"}
         self.api.start(self.api.post("/v1/reserve", idle))

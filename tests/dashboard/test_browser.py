@@ -111,7 +111,8 @@ async def test_every_page_is_accessible_and_fits_a_phone(shop: Shop, page: Page)
 async def test_names_are_not_broken_beside_sentences(shop: Shop, page: Page) -> None:
     api, name = shop.api, "synchronize_customer_accounts_with_crm"
     await api.acquire(name, await api.open(name=name), note="one of several long notes " * 7)
-    await api.call("PUT", "/v1/pools/reports/tasks", {"tasks": [{"id": name}]})
+    await api.call("PUT", "/v1/pools/imports/tasks", {"tasks": [{"id": name}]})
+    await api.call("PUT", f"/v1/schedules/{name}", {"every": "1h", "job": {"tube": "reports"}})
     await page.set_viewport_size({"width": 1280, "height": 720})
     script = """element => {
         const range = document.createRange();
@@ -122,6 +123,7 @@ async def test_names_are_not_broken_beside_sentences(shop: Shop, page: Page) -> 
         ("sessions", "Sessions"),
         ("locks", "Locks"),
         ("schedules", "Schedules"),
+        ("pool?name=imports", "imports"),
     ):
         await visit(page, address, heading)
         assert await page.locator("td:first-child").get_by_text(name).evaluate(script) == 1, address
@@ -181,7 +183,7 @@ async def test_revoke_shows_what_it_waits_for(shop: Shop, page: Page) -> None:
     for address, heading, row in (
         ("semaphores", "Semaphores", "database"),
         ("resources", "Tickets", ""),
-        ("pool?name=reports", "reports", ""),
+        ("pool?name=imports", "imports", ""),
         ("locks", "Locks", "nightly-report"),
     ):
         await visit(page, address, heading)
@@ -224,7 +226,7 @@ async def test_groups_and_results(shop: Shop, page: Page) -> None:
     await expect(main.get_by_role("button")).to_have_count(0)
 
 
-async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
+async def test_retry_cancel_and_fail_a_job(shop: Shop, page: Page) -> None:
     api, main = shop.api, page.get_by_role("main")
     for link in ("Jobs", "mail", "#1"):
         await page.get_by_role("link", name=link, exact=True).first.click()
@@ -248,11 +250,86 @@ async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
     await visit(page, "job?id=5", "Job #5")
     await expect(page.locator("pre").last).to_contain_text(str(WEBHOOK_BODY["order"]))
 
+
+async def test_empty_lists_name_the_command_that_fills_them(api: Api, page: Page) -> None:
+    await page.goto(_url(api))
+    for menu, command in (("Schedules", "coterie schedules set "), ("Tasks", "coterie tasks put ")):
+        await page.get_by_role("link", name=menu, exact=True).click()
+        await expect(page.locator(".empty code")).to_contain_text(command)
+
+
+async def test_list_pause_and_run_schedules(shop: Shop, page: Page) -> None:
     await visit(page, "schedules", "Schedules")
-    await expect(_row(page, "export")).to_contain_text("no space left on device")
-    for label, state in (("Pause", "paused"), ("Resume", "scheduled"), ("Run now", "due")):
-        await _act(_row(page, "clean-up"), label, "clean-up")
-        await expect(_row(page, "clean-up").locator(".badge")).to_have_text(state)
+    export, sales = _row(page, "export").get_by_role("cell"), _row(page, "weekly-sales")
+    await expect(export).to_contain_text(
+        ["* * * UTC", "failed", "reports", "in ", "OSError: no space left on device", "1"]
+    )
+    await expect(_row(page, "clean-up").get_by_role("cell")).to_contain_text(
+        ["every 6h", "running", "reports", "in ", "finished", "0"]
+    )
+    for label, message, states in (
+        ("Pause", "was paused", ["paused"]),
+        ("Resume", "was resumed", ["scheduled"]),
+        ("Run now", "runs as job #", ["ready"]),
+        ("Run now", "Skipped: the last run", ["ready"]),
+        ("Pause", "was paused", ["ready", "paused"]),
+    ):
+        await _act(sales, label, message)
+        await expect(sales.locator("[data-label=State] .badge")).to_have_text(states)
+
+    await shop.api.call(
+        "PUT", "/v1/schedules/export", {"job": {"tube": "mail", "key": "welcome-kim"}}
+    )
+    await _act(_row(page, "export"), "Run now", "was refused (duplicate_key)")
+    await page.get_by_label("Name starts with").fill("ex")
+    await expect(page.locator("td:first-child a")).to_have_text(["export"])
+
+
+async def test_a_schedule_with_its_job_and_history(shop: Shop, page: Page) -> None:
+    api, main, path = shop.api, page.get_by_role("main"), "/v1/schedules/clean-up"
+    template = {"priority": 7, "retry": {"max_failures": 3}}
+    await api.call("PUT", path, {"overlap": "buffer", "jitter": "5m", "job": template})
+    [job] = [run["job"] for run in (await api.get(path)).body["runs"]]
+    for link in ("Schedules", "clean-up"):
+        await page.get_by_role("link", name=link, exact=True).click()
+    await expect(page.locator("dd")).to_contain_text(
+        ["running", "every 6h", "buffer", "5m", "clean-up", "7", "15m", "after 3 failures"]
+    )
+    await expect(page.locator("pre")).to_contain_text(["the database is busy", '"table": "carts"'])
+    await expect(page.locator("td[data-label=Outcome]")).to_have_text(
+        ["finished", "failed", "finished"]
+    )
+    await _act(main, "Run now", "runs after its current run")
+    await expect(main).to_contain_text("It starts when the current run ends.")
+
+    await _row(page, f"#{job}").get_by_role("link").click()
+    await expect(page.locator("h1")).to_have_text(f"Job #{job}")
+    await _act(main, "Fail job", "has failed")
+    await main.get_by_role("link", name="clean-up").click()
+    await expect(page.locator("td[data-label=Outcome]").first).to_have_text("given up")
+    await _act(main, "Delete", "was deleted")
+    await expect(page.locator("td:first-child a")).to_have_text(["export", "weekly-sales"])
+
+
+async def test_list_and_retry_tasks(shop: Shop, page: Page) -> None:
+    main = page.get_by_role("main")
+    await page.get_by_role("link", name="Tasks", exact=True).click()
+    await expect(main.get_by_role("cell")).to_have_text(["imports", "3", "0", "0", "1", "1"])
+    await main.get_by_role("link", name="imports").click()
+    await expect(_row(page, "orders-0").get_by_role("cell")).to_contain_text(
+        ["permanent", "running"]
+    )
+    await expect(_row(page, "prices")).not_to_contain_text("permanent")
+    await expect(main.get_by_role("button", name="Retry")).to_have_count(1)
+    await main.get_by_role("link", name="prices").click()
+    await expect(page.locator("pre")).to_have_text("OSError: no space left on device")
+
+    # Another operator is faster.
+    await main.get_by_role("button", name="Retry").click()
+    await shop.api.post("/v1/pools/imports/tasks/prices/run")
+    await page.get_by_role("dialog").get_by_role("button", name="Retry").click()
+    await expect(page.get_by_role("alert")).to_contain_text("no longer failed or delayed")
+    await expect(page.locator("[data-label=State] .badge")).to_have_text("free")
 
 
 async def test_pause_and_purge_a_tube(shop: Shop, page: Page) -> None:
@@ -634,6 +711,7 @@ async def test_buttons_need_the_same_rights_as_their_requests(
         ("semaphores", "Semaphores", "Change limit", "admin semaphores/database", "is 9"),
         ("resource?name=gpus", "gpus", "Drain", "admin tickets/gpus", "drained"),
         ("tube?name=thumbnails", "thumbnails", "Purge", "admin jobs/thumbnails", "Purged"),
+        ("pool?name=imports", "imports", "Retry", "use tasks/imports", "was retried"),
     ):
         await visit(page, address, heading)
         scope = _row(page, "gpu-0") if label == "Drain" else main
@@ -642,6 +720,23 @@ async def test_buttons_need_the_same_rights_as_their_requests(
         await api.call("PUT", "/v1/roles/ada", {"rights": ["read *", right]})
         await expect(button).not_to_have_class("locked")
         await _act(scope, label, message, **fields.get(label, {}))
+
+    use, admin, tube = "use schedules/export", "admin schedules/export", "use jobs/reports"
+    await visit(page, "schedule?name=export", "export")
+    for label, rights, message in (
+        ("Run now", [use, tube], "runs as job"),
+        ("Pause", [admin], "was paused"),
+        ("Run now", [admin, tube], "Skipped"),
+        ("Resume", [admin, tube], "was resumed"),
+        ("Delete", [admin], "was deleted"),
+    ):
+        button = main.get_by_role("button", name=label)
+        for count, right in enumerate(rights):
+            await api.call("PUT", "/v1/roles/ada", {"rights": ["read *", *rights[:count]]})
+            await expect(button).to_have_attribute("title", f"Needs the right “{right}”")
+        await api.call("PUT", "/v1/roles/ada", {"rights": ["read *", *rights]})
+        await expect(button).not_to_have_class("locked")
+        await _act(main, label, message)
 
 
 async def test_requests_are_limited_with_many_locks_and_events(api: Api, page: Page) -> None:

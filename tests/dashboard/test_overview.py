@@ -1,4 +1,4 @@
-"""The overview, the charts, the workers and the last runs, in Chromium."""
+"""The overview, the charts, the workers and the history of a schedule, in Chromium."""
 
 from __future__ import annotations
 
@@ -37,7 +37,8 @@ async def test_each_problem_links_to_its_page(api: Api, page: Page) -> None:
     for text, heading in (
         ("Sessions billing-", "Session"),
         ("Tube mail has 2 failed jobs", "Tube"),
-        ("Pool reports has given up 1 run", "Pool"),
+        ("Schedule export has given up its last run", "Schedule"),
+        ("Pool imports has given up 1 task", "Pool"),
         ("Tube archive is 11m behind", "Tube"),
         ("Lock nightly-report has had a waiter for 2m", "Lock"),
     ):
@@ -51,7 +52,7 @@ async def test_each_kind_of_object_has_a_link(api: Api, page: Page) -> None:
     name = 'a "<b>" & c'
     await cause_all(api, name)
     await page.goto(f"http://{api.host}:{api.port}/")
-    for title in ("for a semaphore", "for a ticket", "in a room"):
+    for title in ("for a semaphore", "for a ticket", "in a room", "Run does not end"):
         await (
             page.get_by_role("listitem")
             .filter(has_text=title)
@@ -79,27 +80,22 @@ async def test_a_filling_memory_is_shown_with_its_largest_tube(api: Api, page: P
     )
 
 
-async def test_a_failing_schedule_is_found_on_any_page_of_its_pool(api: Api, page: Page) -> None:
-    session, pool = await api.open(), "/v1/pools/reports"
-    tasks = [{"id": f"report-{number:02}", "schedule": "1h"} for number in range(51)]
-    await api.call("PUT", f"{pool}/tasks", {"tasks": tasks})
-    failure = {
-        "session": session,
-        "error": {"type": "OSError", "message": "disk full"},
-        "final": True,
-    }
+async def test_a_failing_permanent_task_is_found_on_any_page_of_its_pool(
+    api: Api, page: Page
+) -> None:
+    worker, pool = {"session": await api.open()}, "/v1/pools/reports"
+    await api.call("PUT", f"{pool}/tasks", {"tasks": [{"id": "report-50", "permanent": True}]})
+    failure = worker | {"error": {"type": "OSError", "message": "disk full"}}
     for _ in range(3):
         await api.post(f"{pool}/tasks/report-50/run")
-        [run] = (await api.post(f"{pool}/work", {"session": session})).body["tasks"]
-        await api.post(
-            f"{pool}/release", failure | {"tasks": [{"id": run["id"], "token": run["token"]}]}
-        )
+        [task] = (await api.post(f"{pool}/work", worker)).body["tasks"]
+        held = [{"id": task["id"], "token": task["token"]}]
+        await api.post(f"{pool}/release", failure | {"tasks": held})
+    tasks = [{"id": f"report-{number:02}"} for number in range(50)]
+    await api.call("PUT", f"{pool}/tasks", {"tasks": tasks})
     await page.goto(f"http://{api.host}:{api.port}/")
     await (
-        page.get_by_role("listitem")
-        .filter(has_text="1 failing schedule")
-        .get_by_role("link")
-        .click()
+        page.get_by_role("listitem").filter(has_text="1 permanent task").get_by_role("link").click()
     )
     await page.get_by_role("alert").get_by_role("link", name="report-50").click()
     await expect(page.locator("pre")).to_have_text("OSError: disk full")
@@ -175,12 +171,15 @@ async def test_real_workers_a_tenant_and_a_restart(tmp_path: Path, page: Page) -
         async with cluster.async_client(token=admin) as client, asyncio.TaskGroup() as group:
             for body in ("bad", *["good"] * 20, "slow"):
                 await client.call(Request("POST", "/v1/tubes/mail/jobs", body={"body": body}))
-            tasks = [{"id": "export", "schedule": "1s"}]
+            schedule = {"every": "1s", "job": {"tube": "exports"}}
+            await client.call(Request("PUT", "/v1/schedules/export", body=schedule))
+            tasks = [{"id": "export", "permanent": True}]
             await client.call(Request("PUT", "/v1/pools/reports/tasks", body={"tasks": tasks}))
             worker = client.worker("mail", handle=send, on_error="fail")
+            exporter = client.worker("exports", handle=export)
             runner = client.runner("reports", name="reporter")
             runner.task(export)
-            for service in (worker, runner):
+            for service in (worker, exporter, runner):
                 group.create_task(service.run())
             await page.goto(cluster.url_of("n1"))
             await sign_in(page, admin)
@@ -192,9 +191,10 @@ async def test_real_workers_a_tenant_and_a_restart(tmp_path: Path, page: Page) -
             await expect(page.get_by_role("row", name="tube mail")).to_contain_text("idle")
             await visit(page, "job?id=1", "Job #1")
             await expect(page.locator("pre").nth(1)).to_contain_text('raise ValueError("no such')
-            await visit(page, "task?pool=reports&id=export", "export")
+            await visit(page, "schedule?name=export", "export")
             await expect(page.locator("td[data-label=Outcome]").nth(1)).to_have_text("finished")
             worker.stop()
+            exporter.stop()
             runner.stop()
 
         # The node applies its log again, which is not new work.

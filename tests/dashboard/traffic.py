@@ -21,11 +21,9 @@ def pass_time(api: Api, samples: int = 1) -> None:
 
 
 async def work(api: Api, minutes: int) -> None:
-    """Process mails with one outage of the mail server, run reports, and open a sale. Leave no object."""
+    """Process mails with one outage of the mail server, import files, and open a sale. Leave no object."""
     node, rng, samples = api.node, random.Random(1), minutes * 60_000 // SAMPLE_MS
     session = await api.open("1m")
-    tasks = [{"id": f"report-{n}", "schedule": f"{n}m"} for n in (1, 2, 5, 10)]
-    await api.call("PUT", "/v1/pools/reports/tasks", {"tasks": tasks})
     node.carry_out(SetRoom("winter-sale", 50, 30_000, 2))
     for step in range(samples):
         progress = step / samples
@@ -36,16 +34,18 @@ async def work(api: Api, minutes: int) -> None:
         for _ in range(round(rng.gauss(25 if 0.55 < progress < 0.8 else 12 + 3 * progress, 1.5))):
             node.carry_out(JoinRoom("winter-sale"))
         await api.renew(session)
-        runs = (await api.post("/v1/pools/reports/work", {"session": session})).body["tasks"]
+        tasks = [{"id": f"file-{step}-{n}"} for n in (1, 2, 5, 10) if step % (6 * n) == 0]
+        await api.call("PUT", "/v1/pools/imports/tasks", {"tasks": tasks})
+        work = (await api.post("/v1/pools/imports/work", {"session": session})).body
         pass_time(api)
-        held = [{"id": run["id"], "token": run["token"]} for run in runs]
+        held = [{"id": task["id"], "token": task["token"]} for task in work["tasks"]]
         body = {"session": session, "tasks": held}
         if is_outage:
             error = {"type": "ConnectionError", "message": "smtp.example.com"}
-            await api.post("/v1/pools/reports/release", body | {"error": error, "final": True})
+            await api.post("/v1/pools/imports/release", body | {"error": error, "final": True})
         else:
-            await api.post("/v1/pools/reports/finish", body)
-    for path in ("pools/reports", "rooms/winter-sale", f"sessions/{session}"):
+            await api.post("/v1/pools/imports/finish", body)
+    for path in ("pools/imports", "rooms/winter-sale", f"sessions/{session}"):
         await api.delete(f"/v1/{path}")
     await api.post("/v1/tubes/mail/purge", {})
 

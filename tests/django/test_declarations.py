@@ -21,6 +21,7 @@ from coterie.testing import ProcessCluster, VirtualCluster
 from tests.django.working import finished, working
 
 ADD = "tests.django.shop_tasks.add"
+NAME = "shop/default.schedules/nightly"
 NIGHTLY = {"TASK": ADD, "ARGS": [1], "KWARGS": {"tenant": 7}, "CRON": "0 3 * * *"}
 OLD = {
     "SCHEDULES": {"nightly": NIGHTLY, "often": {"TASK": ADD, "ARGS": [{1: 2}], "EVERY": "5m"}},
@@ -73,6 +74,7 @@ def start_worker(backend: Any) -> None:
         ({"PER_TASK": {ADD: {"RATE": 1}}}, 'unknown option "RATE"', "TIME_LIMIT"),
         ({"PER_TASK": {ADD: {"GROUP_ARGUMENT": "number"}}}, "number", "tenant"),
         ({"SCHEDULES": {"": NIGHTLY}}, "invalid name", "bytes"),
+        ({"SCHEDULES": {"x" * 178: NIGHTLY}}, "invalid name", "177 bytes"),
         (nightly(TASK="os.getpid"), "unknown task", "MODULES"),
         (nightly(QUEUE="reports"), "unknown queue", "QUEUES"),
         (nightly(CRON="0 25 * * *"), "hour", "0-23"),
@@ -82,7 +84,7 @@ def start_worker(backend: Any) -> None:
         (nightly(OVERLAP="never"), "OVERLAP", "tutorial"),
         (nightly(ARGS=[]), "first", "add(first"),
         (nightly(ARGS=[Decimal(1)]), "Decimal", "JSON"),
-        (nightly(ARGS=["x" * 5_000]), "too large", "4096"),
+        (nightly(ARGS=["x" * 70_000]), "too large", "65536"),
     ],
 )
 def test_a_mistake_is_found_without_a_cluster(
@@ -137,11 +139,11 @@ def test_ids_above_the_limit_of_django_work_with_a_warning(shop: Any, make: Any)
 
 def test_a_deployment_makes_the_cluster_match(make: Any, coterie: VirtualCluster) -> None:
     client = coterie.client()
-    pool, tube = client.pool("shop/default.schedules"), client.tube("shop/default")
+    tube = client.tube("shop/default")
     make(**OLD)
     assert len(apply()) == 5
     assert apply() == ["No changes"]
-    pool.pause("nightly")
+    client.schedule(NAME).pause()
     make(**NEW)
     assert apply("--dry-run") == [
         'Would change group limit "default"',
@@ -149,16 +151,49 @@ def test_a_deployment_makes_the_cluster_match(make: Any, coterie: VirtualCluster
         'Would change schedule "nightly"',
         'Would remove schedule "often"',
     ]
-    assert (tube.show().group_limit, pool.show().task_count) == (1, 2)
+    assert (tube.show().group_limit, len(client.schedules())) == (1, 2)
     assert apply()[-1] == 'Removed schedule "often"'
     assert (tube.show().group_limit, tube.show().rate) == (2, None)
-    assert [(task.id, task.state) for task in pool.show().tasks] == [("nightly", "paused")]
+    assert [(each.name, each.state) for each in client.schedules()] == [(NAME, "paused")]
     assert apply() == ["No changes"]
     make(**nightly(CRON=None, EVERY="1h"))
     assert 'Changed schedule "nightly"' in apply()
     make(**nightly(CRON=None, EVERY="1h", ARGS=[True]))
     assert apply() == ['Changed schedule "nightly"']
     assert apply() == ["No changes"]
+
+
+def test_a_deployment_removes_only_its_own_schedules(make: Any, coterie: VirtualCluster) -> None:
+    client = coterie.client()
+    others = ["default.schedules/a", "shop/a", "shop/default.schedules", "shop/other.schedules/a"]
+    for name in (*others, "shop/default.schedules/a/b"):
+        client.schedule(name).set(every="1h", tube="shop/default")
+    make()
+    assert apply() == ['Removed schedule "a/b"']
+    assert [each.name for each in client.schedules()] == others
+
+
+def test_a_schedule_of_an_older_version_needs_no_change(make: Any, coterie: VirtualCluster) -> None:
+    """These are the settings that a restore of 0.5.0 gives it."""
+    coterie.client().schedule(NAME).set(
+        cron="0 3 * * *",
+        timezone=settings.TIME_ZONE,
+        paused=True,
+        tube="shop/default",
+        body={"task": ADD, "args": [1], "kwargs": {"tenant": 7}},
+        name=ADD,
+        keep="1d",
+        max_failures=25,
+    )
+    make(**nightly())
+    assert apply() == ["No changes"]
+
+
+def test_the_longest_name_of_a_schedule_can_be_created_and_removed(make: Any) -> None:
+    make(SCHEDULES={"x" * 177: NIGHTLY})
+    assert apply()[0].startswith("Created")
+    make()
+    assert apply()[0].startswith("Removed")
 
 
 def test_a_worker_creates_what_is_missing_and_cannot_undo_a_deployment(make: Any) -> None:
@@ -189,9 +224,9 @@ def test_a_schedule_has_the_time_zone_and_the_options_of_the_project(
     coterie.advance_to(datetime(2026, 1, 1, 17, 59, tzinfo=UTC))
     assert tube.show().ready == 0
     coterie.advance("2m")
-    (run,) = coterie.client().pool("shop/default.schedules").task("nightly").runs
+    (run,) = coterie.client().schedule(NAME).show().runs
     with working(backend):
-        job = tube.job(run.job or 0, wait="1m")
+        job = tube.job(run.job, wait="1m")
     assert (job.name, job.group, job.result["value"]) == (ADD, "7", 1)
 
 

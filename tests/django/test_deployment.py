@@ -83,7 +83,7 @@ def test_nothing_is_lost_overlaps_or_stays_blocked(
     coterie_fresh_cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     cluster, client = coterie_fresh_cluster, coterie_fresh_cluster.client()
-    tube, pool = client.tube("default"), client.pool("default.schedules")
+    tube, report = client.tube("default"), client.schedule("default.schedules/report")
     old = Release(tmp_path / "old", cluster, SETTINGS + OLD_SETTINGS, TASKS)
     new = Release(tmp_path / "new", cluster, SETTINGS, TASKS + NEW_TASKS)
 
@@ -122,8 +122,8 @@ def test_nothing_is_lost_overlaps_or_stays_blocked(
         (tmp_path / "leader_is_dead").touch()
         until(lambda: log("ann")[-1] == log("bob")[-1] == "19")
         until_two_more_reports()
-        pool.pause("report")
-        until(lambda: not pool.task("report").runs)
+        report.pause()
+        until(lambda: not report.show().runs)
 
     assert log("ann") == [str(number) for number in range(1, 20)]
     assert log("bob") == log("ann")[2:]
@@ -131,9 +131,9 @@ def test_nothing_is_lost_overlaps_or_stays_blocked(
         f"for id in {ids}: print(tasks.default_task_backend.get_result(id).status)"
     )
     assert statuses == ["SUCCESSFUL", "FAILED"] + ["SUCCESSFUL"] * (len(ids) - 2)
-    (report,) = pool.show().tasks
-    assert report.skipped > 0
-    assert log("report") == ["start", "end"] * report.fired
+    assert [each.name for each in client.schedules()] == [report.name]
+    assert report.show().skipped > 0
+    assert log("report") == ["start", "end"] * report.show().fired
     left = tube.show()
     assert (left.ready, left.delayed, left.reserved, left.retrying, left.failed) == (0, 0, 0, 0, 2)
 

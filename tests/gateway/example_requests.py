@@ -353,19 +353,28 @@ _JOBS: Final = (
     ExampleRequest("list tubes", "GET /v1/tubes?limit=10"),
 )
 
+_SCHEDULES: Final = (
+    ExampleRequest(
+        "put a job every Monday at six",
+        "PUT /v1/schedules/weekly",
+        {
+            "cron": "0 6 * * 1",
+            "timezone": "Europe/Berlin",
+            "job": {"tube": "reports", "body": {"report": "sales"}},
+        },
+    ),
+    ExampleRequest("pause a schedule", "PUT /v1/schedules/weekly", {"paused": True}),
+    ExampleRequest("put its job now", "POST /v1/schedules/weekly/run"),
+    ExampleRequest("show a schedule", "GET /v1/schedules/weekly"),
+    ExampleRequest("list schedules", "GET /v1/schedules?limit=10"),
+    ExampleRequest("delete the schedule", "DELETE /v1/schedules/weekly", status=204),
+)
+
 _TASKS: Final = (
     ExampleRequest(
-        "put a one-time task and a weekly task",
+        "put a task",
         "PUT /v1/pools/reports/tasks",
-        {
-            "tasks": [
-                {"id": "import 7", "data": "s3://in/7"},
-                {
-                    "id": "weekly",
-                    "schedule": {"cron": "0 6 * * 1", "timezone": "Europe/Berlin"},
-                },
-            ]
-        },
+        {"tasks": [{"id": "import 7", "data": "s3://in/7"}]},
     ),
     ExampleRequest(
         "get a share of the tasks",
@@ -376,7 +385,6 @@ _TASKS: Final = (
     ExampleRequest("show a task", "GET /v1/pools/reports/tasks/import%207"),
     ExampleRequest("show a pool", "GET /v1/pools/reports?limit=10"),
     ExampleRequest("list pools", "GET /v1/pools?limit=10"),
-    ExampleRequest("list the last runs", "GET /v1/pools/reports/tasks/import%207/history"),
     ExampleRequest("list workers", "GET /v1/workers?prefix=reports"),
     ExampleRequest("list warnings", "GET /v1/warnings"),
     ExampleRequest("show the last hour of a pool", "GET /v1/trends?kind=pool&name=reports"),
@@ -395,9 +403,9 @@ _TASKS: Final = (
     ),
     ExampleRequest("retry the task now", "POST /v1/pools/reports/tasks/import%207/run"),
     ExampleRequest(
-        "get a specific task",
+        "get the task again",
         "POST /v1/pools/reports/work",
-        {"session": "<worker>", "wait": "5s", "only": ["import 7"]},
+        {"session": "<worker>", "wait": "5s"},
         keep={"anew": "tasks.0.token"},
     ),
     ExampleRequest(
@@ -405,11 +413,13 @@ _TASKS: Final = (
         "POST /v1/pools/reports/finish",
         {"session": "<worker>", "tasks": [{"id": "import 7", "token": "<anew>"}]},
     ),
-    ExampleRequest("pause a schedule", "POST /v1/pools/reports/tasks/weekly/pause"),
-    ExampleRequest("resume a schedule", "POST /v1/pools/reports/tasks/weekly/resume"),
-    ExampleRequest("run a scheduled task now", "POST /v1/pools/reports/tasks/weekly/run"),
+    ExampleRequest(
+        "put a task that never ends",
+        "PUT /v1/pools/reports/tasks",
+        {"tasks": [{"id": "partition-0", "permanent": True}]},
+    ),
     ExampleRequest("leave the pool", "POST /v1/pools/reports/leave", {"session": "<worker>"}),
-    ExampleRequest("remove a task", "DELETE /v1/pools/reports/tasks/weekly"),
+    ExampleRequest("remove a task", "DELETE /v1/pools/reports/tasks/partition-0"),
     ExampleRequest("delete the pool", "DELETE /v1/pools/reports"),
 )
 
@@ -506,6 +516,7 @@ EXAMPLES: Final[tuple[ExampleRequest, ...]] = (
     *_FIFOS,
     *_ROOMS,
     *_JOBS,
+    *_SCHEDULES,
     *_TASKS,
     *_BATCHES,
     *_ERRORS,

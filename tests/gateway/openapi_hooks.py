@@ -51,13 +51,12 @@ BEYOND_SCHEMAS = re.compile(
     "|is null; expected text|is not base64 with padding|base64: is not text"  # payloads have no schema
     "|requires an error: only a failed attempt can be the last one|cannot be used together with delay"
     "|cannot be used together with session|is missing; send the secret of a session, or a ttl"
-    "|requires (?:an error|a key|a schedule|the token)|cannot be used together with ticket"
+    "|requires (?:an error|a key|the token)|cannot be used together with ticket"
     "|is not the secret of a session|is not allowed in a batch that opens a session"
     "|contains the secret of a session|or use force|cannot be used together with force"
     "|cannot be used together with hold|needs hold;|is missing; send it, or the number of the hold"
     "|is missing, and required with (?:the options of a restore|replace)"
     "|cannot be used together with window_size|is shorter than stay"
-    "|schedule: .* is not a duration"  # too many digits
 )
 
 _POOLS: dict[str, deque[Any]] = {

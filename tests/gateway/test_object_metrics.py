@@ -20,13 +20,13 @@ from coterie.gateway.object_metrics import Reading, object_metrics
 from coterie.machine.kernel import tallies
 from coterie.telemetry.metrics import Metrics
 from coterie.testing.local_node import LocalNode
-from tests.gateway.conftest import MakeApi
+from tests.gateway.conftest import Api, MakeApi
 
 
 def series_in(page: str) -> dict[str, float]:
     """Return the values by name and label values, such as "tube_jobs mail ready"."""
     samples = (one for family in text_string_to_metric_families(page) for one in family.samples)
-    order = ("tube", "pool", "room", "semaphore", "resource", "kind", "state", "le")
+    order = ("tube", "schedule", "pool", "room", "semaphore", "resource", "kind", "state", "le")
     return {
         " ".join(
             (one.name.removeprefix("coterie_"), *filter(None, map(one.labels.get, order)))
@@ -142,9 +142,15 @@ def test_the_busiest_objects_have_series() -> None:
 
 async def test_a_schedule_without_a_worker_is_late(make_api: MakeApi) -> None:
     api = await make_api(node=LocalNode(wall_ms=1_800_000_000_000))
-    await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [{"id": "t", "schedule": "1h"}]})
-    await api.post("/v1/pools/p/tasks/t/run")
+    await api.call("PUT", "/v1/schedules/s", {"every": "1h", "job": {"tube": "t"}})
+    for _ in range(2):
+        await api.post("/v1/schedules/s/run")
     await api.advance(90_000)
-    assert scrape(api.node)["pool_late_seconds p"] == 90
+    series = scrape(api.node)
+    assert (series["schedule_late_seconds s"], series["schedule_skipped_total s"]) == (90, 1)
+
+
+async def test_a_pool_has_its_tasks_by_state(api: Api) -> None:
+    await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [{"id": "t"}]})
     served = series_in((await api.get("/metrics")).body)
-    assert (served["pool_runs p free"], served["pool_workers p"]) == (1, 0)
+    assert (served["pool_tasks p free"], served["pool_workers p"]) == (1, 0)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -75,21 +77,28 @@ async def cause_all(api: Api, name: str) -> None:
     node.carry_out(FailJob(*reserve(node, name)))
     make_suspects(node, name)
 
-    tasks = [{"id": "once"}, {"id": "a", "schedule": {"every": "1h", "catchup_window": "1s"}}]
-    await api.call("PUT", f"{pool}/tasks", {"tasks": tasks})
-    node.pass_without_leader(HOUR_MS // 2)
-    await api.call("PUT", f"{pool}/tasks", {"tasks": [{"id": "hangs", "schedule": "10m"}]})
-    await api.post(f"{pool}/tasks/hangs/run")
-    await api.post(f"{pool}/work", {"session": await api.open("1h"), "only": ["hangs"]})
-    node.advance(20 * MINUTE_MS)
-    node.pass_without_leader(11 * MINUTE_MS)
+    await api.call("PUT", f"{pool}/tasks", {"tasks": [{"id": "once"}]})
     worker = {"session": await api.open("1h")}
-    for _ in range(4):
-        runs = (await api.post(f"{pool}/work", worker)).body["tasks"]
-        held = [{"id": run["id"], "token": run["token"]} for run in runs]
-        failure = {"tasks": held, "error": {"type": "E", "message": "no"}, "final": True}
-        await api.post(f"{pool}/release", worker | failure)
-        await api.post(f"{pool}/tasks/a/run")
+    (task,) = (await api.post(f"{pool}/work", worker)).body["tasks"]
+    failure = {"error": {"type": "E", "message": "no"}, "final": True}
+    await api.post(
+        f"{pool}/release", worker | failure | {"tasks": [{"id": "once", "token": task["token"]}]}
+    )
+
+    # Of three runs, one is given up, one hangs, and one has no worker. Then a slot is missed.
+    schedule, job = path_of("schedules", name), {"tube": name, "ttr": "1d", "priority": -1}
+    settings = {"every": "10m", "catchup_window": "1s", "job": job}
+    await api.call("PUT", schedule, settings | {"overlap": "allow"})
+    for _ in range(3):
+        await api.post(f"{schedule}/run")
+    await api.call("PUT", schedule, {"overlap": "skip"})
+    given_up, _ = reserve(node, name), reserve(node, name)
+    for _ in range(20):
+        node.advance(MINUTE_MS)
+    start = datetime.fromtimestamp(node.wall_ms() / 1_000 + 60, UTC).isoformat()
+    assert (await api.call("PUT", schedule, {"every": "1d", "start": start})).status == 200
+    node.pass_without_leader(2 * MINUTE_MS)
+    node.carry_out(FailJob(*given_up))
 
     node.carry_out(SetRoom(name, 1, HOUR_MS, 1))
     for _ in range(3):
@@ -107,7 +116,9 @@ async def test_each_condition_has_commands_that_parse(api: Api, name: str) -> No
     for one in found.values():
         assert f'"{name}"' in one.text, "the dashboard turns it into a link"
         if values := parsed_values(one.advice):
-            assert ("NAME" if "`" in name else name) in values
+            # A command names the object, or the job that the text names.
+            jobs = [int(id) for id in re.findall(r"\bjob (\d+)", one.text)]
+            assert any(value in values for value in ("NAME" if "`" in name else name, *jobs))
 
 
 async def test_each_condition_begins_at_its_threshold(api: Api) -> None:
@@ -201,21 +212,20 @@ def test_a_provider_that_comes_on_demand_causes_no_warning() -> None:
     assert worst(node) == {}
 
 
-@pytest.mark.parametrize("job", [None, {"tube": "t", "ttr": "1h"}])
-@pytest.mark.parametrize(("schedule", "reasons"), [("10m", ["run_overdue"]), ("0 3 1 1 *", [])])
+@pytest.mark.parametrize(
+    ("cron", "reasons"), [("*/10 * * * *", ["run_overdue"]), ("0 3 1 1 *", [])]
+)
 async def test_a_long_run_is_noticed_if_it_stops_its_schedule(
-    api: Api, job: object, schedule: str, reasons: list[str]
+    api: Api, cron: str, reasons: list[str]
 ) -> None:
-    task = {"id": "report", "schedule": schedule, "job": job}
-    await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [task]})
-    await api.post("/v1/pools/p/tasks/report/run")
-    path = "/v1/tubes/t/reserve" if job else "/v1/pools/p/work"
-    assert (await api.post(path, {"session": await api.open("1h")})).status == 200
+    await api.call("PUT", "/v1/schedules/report", {"cron": cron, "job": {"tube": "t", "ttr": "1h"}})
+    await api.post("/v1/schedules/report/run")
+    assert (await api.post("/v1/tubes/t/reserve", {})).body["jobs"]
     for _ in range(30):
         assert worst(api.node) == {}
         await api.advance(MINUTE_MS)
     assert list(worst(api.node)) == reasons
-    await api.post("/v1/pools/p/tasks/report/pause")
+    await api.call("PUT", "/v1/schedules/report", {"paused": True})
     assert worst(api.node) == {}
 
 
@@ -310,9 +320,9 @@ async def test_the_key_of_a_job_stops_a_schedule_that_allows_overlaps(
     api: Api, key: str | None, reasons: list[str]
 ) -> None:
     job = {"tube": "t", "ttr": "1h", "key": key}
-    task = {"id": "report", "schedule": {"every": "10m", "overlap": "allow"}, "job": job}
-    assert (await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [task]})).status == 200
-    await api.post("/v1/pools/p/tasks/report/run")
+    settings = {"every": "10m", "overlap": "allow", "job": job}
+    assert (await api.call("PUT", "/v1/schedules/report", settings)).status == 200
+    await api.post("/v1/schedules/report/run")
     for _ in range(30):
         await api.post("/v1/tubes/t/reserve", {})
         await api.advance(MINUTE_MS)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shutil
 from collections.abc import AsyncIterator
@@ -422,7 +423,7 @@ async def test_the_schedules_of_a_deleted_token_can_be_paused(tmp_path: Path) ->
         await cluster.succeeds("roles", "set", "all", "admin *")
         token = (await cluster.succeeds(*create)).strip()
         async with AsyncClient(cluster.members["n1"].url, token=token) as client:
-            await client.pool("reports").put([{"id": "sales", "schedule": "1h"}])
+            await client.schedule("sales").set(every="1h", tube="reports")
         await cluster.succeeds("tokens", "delete", "a", "--pause-schedules")
-        shown = await cluster.succeeds("tasks", "show", "reports", "-o", "table")
-        assert re.search(r"sales +paused .* ann", shown), shown
+        shown = await cluster.succeeds("schedules", "show", "sales", "-o", "json")
+        assert [json.loads(shown)[name] for name in ("state", "principal")] == ["paused", "ann"]

@@ -144,17 +144,12 @@ async def cause_trouble(cluster: Cluster) -> list[asyncio.Task[object]]:
     tasks = [{"id": "broken", "token": task["token"]}]
     release = "POST /v1/pools/reports/release"
     await call(cluster, release, session=ann, tasks=tasks, error=error, final=True)
-    await call(cluster, "PUT /v1/pools/reports/tasks", tasks=[{"id": "late", "schedule": "1h"}])
-    await call(cluster, "POST /v1/pools/reports/tasks/late/run")
+    await call(cluster, "PUT /v1/schedules/report", every="1h", job={"tube": "cron"})
+    await call(cluster, "POST /v1/schedules/report/run")
     for _ in range(3):
-        (task,) = (await call(cluster, "POST /v1/pools/reports/work", session=ann))["tasks"]
-        await call(
-            cluster,
-            release,
-            session=ann,
-            tasks=[{"id": "late", "token": task["token"]}],
-            error=error,
-        )
+        (job,) = (await call(cluster, "POST /v1/tubes/cron/reserve"))["jobs"]
+        failure = {"token": job["token"], "error": error, "delay": "0s"}
+        await call(cluster, f"POST /v1/jobs/{job['job']}/release", **failure)
 
     token = await cluster.granted("n1", "orders", ann)
     next_grant = asyncio.create_task(cluster.acquire("n1", "orders", bob, wait="1h"))
@@ -177,7 +172,7 @@ async def cause_trouble(cluster: Cluster) -> list[asyncio.Task[object]]:
 async def miss_a_run(cluster: Cluster, prometheus: Prometheus) -> None:
     """Stop all nodes for longer than the catch-up window of a schedule."""
     schedule = {"every": "1s", "catchup_window": "1s"}
-    await call(cluster, "PUT /v1/pools/ticks/tasks", tasks=[{"id": "t", "schedule": schedule}])
+    await call(cluster, "PUT /v1/schedules/ticks", job={"tube": "ticks"}, **schedule)
     await cluster.kill()
     await prometheus.until("max(max_over_time(up[3s]))", {"": 0})
     assert await prometheus.query(ALERTS["CoterieWithoutLeader"])
@@ -190,9 +185,9 @@ async def check_alerts(prometheus: Prometheus) -> None:
     expected = {
         "CoterieJobsDying": {ODD},
         "CoterieTubeFailing": {ODD},
-        "CoterieScheduleFailing": {"reports"},
+        "CoterieScheduleFailing": {"report"},
         "CoterieRunsMissed": {"ticks"},
-        "CoterieRunsFailed": {"reports"},
+        "CoterieTasksFailed": {"reports"},
         "CoterieRoomWaitLong": {"sale"},
     }
     for alert, expression in ALERTS.items():

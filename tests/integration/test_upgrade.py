@@ -71,12 +71,12 @@ async def test_a_new_setting_and_a_new_field_of_a_value_in_an_upgrade_and_back(
 ) -> None:
     """Old requests work at each node all the time, and each version reads what the other has stored."""
     later, retry = copy_with(tmp_path / "later", LATER), {"max_failures": 3}
-    task = {"id": "a", "schedule": {"every": "1h"}, "job": {"tube": "mail", "retry": retry}}
+    schedule = {"every": "1h", "job": {"tube": "mail", "retry": retry}}
     old = [
         ("PUT", "/v1/semaphores/gpus", {"limit": 4}),
         ("PUT", "/v1/tubes/mail", {"retry": retry}),
         ("POST", "/v1/tubes/mail/jobs", {"body": "hello", "retry": retry}),
-        ("PUT", "/v1/pools/cron/tasks", {"tasks": [task]}),
+        ("PUT", "/v1/schedules/a", schedule),
     ]
     new = [
         ("PUT", "/v1/semaphores/gpus", {"limit": 4, "link": "runbook"}),

@@ -151,14 +151,15 @@ def test_a_retry_ends_a_delay_only_if_it_names_the_job_or_its_state() -> None:
 # Tasks.
 
 EVERY = {"every_ms": 1_000, "overlap": "skip"}
+TWO_RUNS = [{"job": 1, "due_at_ms": 1_000}, {"job": 2, "due_at_ms": 2_000}]
 
 
 def pool() -> HistoryBuilder:
-    """Create a pool with two workers, a normal and a scheduled task."""
+    """Create a pool with two workers and two tasks."""
     history = HistoryBuilder()
     for name in ("a", "b"):
         history.session(name, 60_000)
-    tasks = [{"id": "x"}, {"id": "y"}, {"id": "tick", "schedule": EVERY}]
+    tasks = [{"id": "x"}, {"id": "y"}]
     history.did("task.put", "p", {"tasks": tasks})
     return history
 
@@ -168,10 +169,9 @@ def work(
     session: str,
     *tasks: tuple[str, int],
     share: int = 3,
-    slot_ms: int | None = None,
 ) -> None:
     """Request work."""
-    given = [{"id": id, "token": token, "slot_ms": slot_ms} for id, token in tasks]
+    given = [{"id": id, "token": token} for id, token in tasks]
     history.did("task.work", "p", {"session": session}, share=share, tasks=given, given_back=[])
 
 
@@ -182,7 +182,7 @@ def finish(history: HistoryBuilder, session: str, id: str, token: int) -> None:
 
 
 def read(
-    history: HistoryBuilder, held: tuple[int, ...], shares: tuple[int, ...], runs: int
+    history: HistoryBuilder, held: tuple[int, ...], shares: tuple[int, ...], tasks: int
 ) -> None:
     """Read the pool."""
     sessions = [
@@ -194,22 +194,27 @@ def read(
         "p",
         sessions=sessions,
         share=shares[0],
-        run_count=runs,
-        free_count=runs - sum(held),
-        task_count=1,
-        tasks=[{"id": "tick", "fired": 3}],
+        free_count=tasks - sum(held),
+        task_count=tasks,
     )
 
 
+def clock(
+    history: HistoryBuilder, fired: int, missed: int, next_ms: int | None, **more: Any
+) -> None:
+    """Read the schedule."""
+    view = {**EVERY, "fired": fired, "skipped": 0, "missed": missed, "next_slot_ms": next_ms}
+    history.did("schedule.read", "tick", **view | more)
+
+
 def test_work_that_moves_between_workers_is_valid() -> None:
-    """Tasks are held, reported again, released, held by another worker, and finished; a slot runs."""
+    """Tasks are held, reported again, released, held by another worker, and finished."""
     history = pool()
     work(history, "a", ("x", 5), ("y", 6))
     work(history, "a", ("x", 5))
     work(history, "b", ("y", 7))
     finish(history, "a", "x", 5)
     finish(history, "b", "y", 7)
-    work(history, "b", ("tick", 8), slot_ms=4_000)
     read(history, (0, 1), (1, 1), 1)
     verdict = TASKS.check(history.lines)
     assert verdict.passed, verdict
@@ -226,9 +231,7 @@ def bad_tasks() -> dict[str, HistoryBuilder]:
     history = new("two workers")
     work(history, "a", ("x", 5))
     work(history, "b", ("x", 6))
-    history = new("two slots at a time")
-    work(history, "a", ("tick", 5), slot_ms=1_000)
-    work(history, "b", ("tick", 6), slot_ms=2_000)
+    clock(new("two slots at a time"), 3, 0, 5_000, runs=TWO_RUNS)
     history = new("done twice")
     work(history, "a", ("x", 5))
     finish(history, "a", "x", 5)
@@ -238,7 +241,7 @@ def bad_tasks() -> dict[str, HistoryBuilder]:
     finish(history, "a", "x", 5)
     work(history, "a", ("x", 5))
     work(new("nobody put it"), "a", ("z", 5))
-    work(new("no slot"), "a", ("tick", 5), slot_ms=1_500)
+    clock(new("no slot"), 3, 0, 5_000, runs=[{"job": 1, "due_at_ms": 1_500}])
     work(new("more than a share"), "a", ("x", 5), ("y", 6), share=1)
     read(new("shares differ"), (0, 0), (1, 3), 4)
     read(new("a share too large"), (0, 0), (2, 2), 2)
@@ -247,13 +250,12 @@ def bad_tasks() -> dict[str, HistoryBuilder]:
         "task.read",
         "p",
         sessions=[{"session": "a", "held": 1, "share": 2}],
-        run_count=2,
         free_count=2,
     )
     history = new("slots counted down")
     work(history, "a", ("x", 5))
-    read(history, (0, 0), (1, 1), 2)
-    history.did("task.read", "p", sessions=[], tasks=[{"id": "tick", "fired": 2}])
+    clock(history, 3, 0, None)
+    clock(history, 2, 0, None)
     return stories
 
 
@@ -265,22 +267,12 @@ def test_tasks_that_are_wrong_are_found(name: str) -> None:
     assert 0 < len(verdict.counterexample) <= 4
 
 
-def test_slots_that_may_overlap_may_have_two_workers() -> None:
+def test_runs_may_overlap() -> None:
     """If the schedule allows it."""
     history = pool()
-    schedule = {"every_ms": 1_000, "overlap": "allow"}
-    history.did("task.put", "p", {"tasks": [{"id": "tick", "schedule": schedule}]})
-    work(history, "a", ("tick", 5), slot_ms=1_000)
-    work(history, "b", ("tick", 6), slot_ms=2_000)
+    work(history, "a", ("x", 5))
+    clock(history, 3, 0, 5_000, overlap="allow", runs=TWO_RUNS)
     assert TASKS.check(history.lines).passed
-
-
-def clock(
-    history: HistoryBuilder, fired: int, missed: int, next_ms: int | None, **more: Any
-) -> None:
-    """Read the scheduled task."""
-    task = {"id": "tick", "fired": fired, "skipped": 0, "missed": missed, "schedule": EVERY}
-    history.did("task.read", "p", sessions=[], tasks=[{**task, "next_slot_ms": next_ms, **more}])
 
 
 def test_every_slot_is_counted_once() -> None:
@@ -313,7 +305,7 @@ def test_a_schedule_that_was_touched_is_not_counted() -> None:
     history = pool()
     work(history, "a", ("x", 5))
     clock(history, 3, 0, 5_000)
-    history.did("task.pause", "p", {"id": "tick"}, paused=True)
+    history.did("schedule.set", "tick", {"paused": True})
     clock(history, 3, 0, 9_000)
     assert TASKS.check(history.lines).passed
 

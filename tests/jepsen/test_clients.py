@@ -246,9 +246,8 @@ def test_fields_go_where_the_api_has_them() -> None:
     ask = request("fifo.wait", "a/b", {"ticket": "t 1", "wait_ms": 500}, request_id="k")
     assert (ask.method, ask.path) == ("POST", "/v1/fifos/a%2Fb/tickets/t%201/wait")
     assert (ask.body, ask.wait_ms, ask.key) == ({"wait": "500ms"}, 500, "k")
-    task = {"id": "x", "schedule": {"every_ms": 1_000, "overlap": "skip"}}
-    ask = request("task.put", "p", {"tasks": [task]})
-    assert ask.body == {"tasks": [{"id": "x", "schedule": {"every": "1000ms", "overlap": "skip"}}]}
+    ask = request("schedule.set", "s", {"every_ms": 1_000, "job": {"ttr_ms": 2_000}})
+    assert ask.body == {"every": "1000ms", "job": {"ttr": "2000ms"}}
     ask = request("ticket.remove", "r", {"session": "s", "ticket": "t"})
     assert (ask.path, ask.body) == ("/v1/resources/r/tickets/t/remove", {"session": "s"})
     ask = request("lock.read", "a", {"consistency": "stale"})

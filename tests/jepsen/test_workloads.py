@@ -48,7 +48,7 @@ PROMISES: dict[str, dict[str, int]] = {
     "fifos": {"fifo.join": 6, "fifo.wait": 3, "fifo.done": 3, "fifo.read": 4},
     "rooms": {"room.join": 6, "room.status": 10, "room.read": 4},
     "jobs": {"job.put": 8, "job.reserve": 8, "job.delete": 5, "job.list": 2},
-    "tasks": {"task.put": 3, "task.work": 8, "task.finish": 3, "task.read": 4},
+    "tasks": {"task.put": 3, "task.work": 8, "task.finish": 3, "task.read": 4, "schedule.read": 4},
     "sessions": {"session.open": 5, "session.keepalive": 3, "session.read": 10},
     "watch": {"lock.acquire": 6, "job.put": 1},
     "exactly-once": {"session.open": 2, "job.put": 2, "fifo.join": 2, "semaphore.acquire": 2},
@@ -347,7 +347,7 @@ LIES: dict[str, tuple[Callable[..., Workload], str]] = {
             "tasks",
             reply_filter=changed(
                 lambda ask, _reply: ask.is_read,
-                lambda _ask, body: {**body, "free_count": body["run_count"] + 1},
+                lambda _ask, body: {**body, "free_count": body.get("task_count", 0) + 9},
             ),
             **options,
         ),

@@ -55,6 +55,7 @@ from tests.machine.primitives.test_access import AccessWalk
 from tests.machine.primitives.test_fifos_model import FifoWalk
 from tests.machine.primitives.test_jobs_model import Walk as JobWalk
 from tests.machine.primitives.test_rooms_gate import GateWalk
+from tests.machine.primitives.test_schedules_model import ScheduleWalk
 from tests.machine.primitives.test_semaphores_model import SemaphoreWalk
 from tests.machine.primitives.test_tasks_model import Walk as TaskWalk
 from tests.machine.primitives.test_tickets_lab import random_claim, random_labels
@@ -87,6 +88,7 @@ class AllWalk:
         self.parked: list[int] = []
         self.locks = LockWalk(rng)
         self.tasks = TaskWalk(rng)
+        self.schedules = ScheduleWalk(rng)
         self.others: tuple[Any, ...] = (
             SemaphoreWalk(rng),
             TicketWalk(rng),
@@ -216,7 +218,7 @@ class AllWalk:
     def of_a_primitive(self, machine: Machine) -> Command:
         """Return a random command from the walk of one primitive."""
         while True:
-            number = self.rng.randrange(len(self.others) + 2)
+            number = self.rng.randrange(len(self.others) + 3)
             if self.rng.random() < 0.03:
                 # Only the front of ticketd sends such commands.
                 kind = self.rng.choice((LockResource, UnlockResource))
@@ -224,9 +226,11 @@ class AllWalk:
             elif number == 0:
                 command = self.locks.command(NodeState("n1"))
             elif number == 1:
-                command = self.tasks.command(machine)
+                command = self.tasks.command()
+            elif number == 2:
+                command = self.schedules.command(machine)
             else:
-                walk = self.others[number - 2]
+                walk = self.others[number - 3]
                 # Ticket ids are derived from it, and real random values never repeat.
                 self.drawn += 1
                 walk.seq = self.drawn

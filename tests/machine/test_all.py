@@ -214,7 +214,7 @@ class Invariants:
         issued = sum(bool(row[3]) and not row[-1] for row in records.get("tickets", []))
         assert held["ticket"] == issued + with_session("ticket claims")
         assert held["tube"] == with_session("reservations") + with_session("kept tubes")
-        at_tasks = ("pool workers", "task runs", "tasks to stop")
+        at_tasks = ("pool workers", "tasks", "tasks to stop")
         assert held["task"] == sum(with_session(kind) for kind in at_tasks)
         assert set(held) <= {"lock", "semaphore", "ticket", "tube", "task"}
 

@@ -12,11 +12,11 @@ from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.jobs import DeleteJob, PutJob, Reserved, ReserveJobs, Retry
 from coterie.api.locks import AcquireLock, LockGranted
+from coterie.api.schedules import JobTemplate, SetSchedule
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome, Undecodable
 from coterie.api.schema.levels import LevelNotSupported, LevelRaised, RaiseLevel
 from coterie.api.semaphores import DeleteSemaphore, ReleaseSemaphore
-from coterie.api.tasks import JobTemplate, NewTask, PutTasks
 from coterie.machine.kernel.entry import LogEntry
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.jobs.finished import FinishedJob
@@ -91,9 +91,7 @@ def test_a_newer_field_inside_a_command_is_neither_written_nor_read(
     """Not even with its default, because the earlier version refuses the longer array."""
 
     def put(retry: Retry) -> Command:
-        return Batch(
-            (PutTasks("p", (NewTask("t"),), jobs=(("t", JobTemplate("a", retry=retry)),)),)
-        )
+        return Batch((SetSchedule("s", job=JobTemplate("a", retry=retry)),))
 
     old, new = put(Retry(3)), put(Retry(3, delay_max_ms=5))
     monkeypatch.setattr(Retry, "newer", {"delay_max_ms": 2})

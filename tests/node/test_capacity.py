@@ -178,7 +178,7 @@ def test_a_full_cluster_names_its_tubes_and_a_purge_helps_at_once(make: Make) ->
         nodes.submit("b", large)
     for error in asks[-1].error, before_the_log.value:
         assert type(error) is errors.MemoryFull
-        assert '(jobs: 2.1 MiB); largest tubes: "mail" 2.1 MiB; start workers' in error.detail
+        assert '(jobs: 2.2 MiB); largest tubes: "mail" 2.2 MiB; start workers' in error.detail
     with pytest.raises(errors.MemoryFull) as of_a_tenant:
         nodes["b"].submit(large, Ask("b").take, principal="ann")
     assert of_a_tenant.value.detail == nodes["b"].status().why_full

@@ -13,8 +13,10 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from coterie.api import limits
 from coterie.api.jobs import (
     BlockedJob,
+    CancelJob,
     JobsRetried,
     JobView,
     PutJob,
@@ -25,10 +27,12 @@ from coterie.api.jobs import (
 )
 from coterie.api.locks import AcquireLock
 from coterie.api.rooms import JoinRoom
+from coterie.api.schedules import JobTemplate, ScheduleView
 from coterie.cli.admin.backup import verify
 from coterie.gateway.credentials.principals import Principals
 from coterie.machine import invariants
-from coterie.node.recovery import read_backup
+from coterie.node.recovery import conversion_notes, read_backup
+from coterie.storage.backups import BackupReader, read_state
 from tests.cli.running import finish
 from tests.machine.drive import Drive
 from tests.node.test_recovery import restore
@@ -63,6 +67,7 @@ def jobs_by_body(drive: Drive) -> dict[bytes, JobView]:
 def test_it_can_be_verified() -> None:
     result = CliRunner().invoke(verify, [str(BACKUP)])
     assert (result.exit_code, "0.5.0" in result.output) == (0, True), result.output
+    assert "  runner/json\n" in result.output, "it shows what the restore will pause"
 
 
 def test_locks_are_free_and_fencing_tokens_are_higher(drive: Drive) -> None:
@@ -144,8 +149,78 @@ def test_a_failed_job_whose_key_is_taken_stays_failed(drive: Drive) -> None:
 
 
 def test_tasks(drive: Drive) -> None:
-    shards = drive.machine.tasks.pools["shards"]
-    assert ({*shards.tasks}, shards.cap) == ({"held", "delayed", "failed"}, 9)
+    tasks = drive.machine.tasks
+    assert {name: [*pool.ids] for name, pool in tasks.pools.items() if pool.tasks} == {
+        "default.removed": ['schedule "old"'],
+        "mixed": ["other plain", "plain"],
+        "shards": ["delayed", "failed", "held"],
+    }
+    assert "cron" not in tasks.pools, "it had only schedules"
+    delayed, failed, held = tasks.tasks_of("shards", drive.machine.now_ms)
+    assert (delayed.state, failed.state, held.state) == ("delayed", "failed", "free")
+    assert (held.data, failed.last_error.message, tasks.pools["shards"].cap) == (
+        b"0",
+        "no address",
+        9,
+    )
+
+
+def schedule(drive: Drive, name: str) -> ScheduleView:
+    view = drive.machine.schedules.view(name, drive.machine.now_ms)
+    assert view is not None, name
+    return view
+
+
+def test_schedules_keep_their_settings_and_their_state(drive: Drive) -> None:
+    nightly, jittered = schedule(drive, "cron/nightly"), schedule(drive, "cron/jittered")
+    assert (nightly.cron, nightly.timezone, nightly.principal) == (
+        "0 3 * * *",
+        "Europe/Berlin",
+        "web",
+    )
+    retry = Retry(2, 5_000)
+    assert nightly.job == JobTemplate(
+        "cron", b"pg_dump", True, 5, 120_000, "dump", "db", DAY, "dump", retry
+    )
+    assert jittered.job == JobTemplate("cron", b'{"a":1}', None, name="jittered", retry=Retry(3))
+    assert jittered.next_slot_ms < jittered.next_due_ms
+    names = "buffered", "failing", "in progress", "paused job", "retried"
+    states = [schedule(drive, f"cron/{name}").state for name in names]
+    assert states == ["ready", "failed", "running", "paused", "ready"]
+    assert schedule(drive, "cron/buffered").job.body == b"buffered"
+
+
+def test_schedules_continue_with_their_jobs(drive: Drive) -> None:
+    for name in "cron/buffered", "cron/retried":
+        [first] = schedule(drive, name).runs
+        drive.one(CancelJob(first.job))
+        assert len(schedule(drive, name).runs) == 1, "the run that has waited starts"
+    drive.wall_ms = due_ms = schedule(drive, "cron/nightly").next_due_ms
+    drive.at(drive.machine.now_ms)
+    assert [run.due_at_ms for run in schedule(drive, "cron/nightly").runs] == [due_ms]
+
+
+def test_the_restore_lists_the_schedules_of_runners_which_are_paused(drive: Drive) -> None:
+    reader = BackupReader("old")
+    of_runners, renamed = conversion_notes(reader, read_state(BACKUP, reader))
+    listed = [line.strip() for line in of_runners.splitlines() if line.startswith("  ")]
+    ids = "given up", "held", "json", "limited", "paused"
+    assert listed == ["mixed/by runner", *(f"runner/{id}" for id in ids)]
+    assert all(schedule(drive, name).paused for name in listed)
+    assert "--tube" in of_runners and "--permanent" in of_runners
+    names = [line.split()[0] for line in renamed.splitlines()[1:]]
+    assert [len(name) for name in names] == [len("a/b/c~") + 12, limits.NAME_BYTES_MAX]
+    assert {schedule(drive, name).job.body for name in ("a/b/c", names[0])} == {b"of a", b"of a/b"}
+
+
+def test_roles_get_schedules_as_they_had_tasks_and_no_tube(drive: Drive) -> None:
+    rights = drive.machine.access.roles.names
+    assert rights["operator"] == ("admin tasks", "read jobs", "admin schedules")
+    assert rights["shop"][2:] == (
+        *("use tasks/cron", "read tasks/shards"),
+        *("use schedules/cron", "read schedules/shards"),
+    )
+    assert (rights["locks"], rights["prefixed"]) == (("use locks",), ("use */cron",))
 
 
 def test_settings(drive: Drive) -> None:

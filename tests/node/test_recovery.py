@@ -156,7 +156,7 @@ def test_every_primitive_skips_its_ids() -> None:
     machine = Machine()
     assert {p for p in machine.primitives if type(p).skip_ids is Primitive.skip_ids} == {
         *(machine.locks, machine.semaphores, machine.tickets, machine.fifos),
-        *(machine.tasks, machine.access, machine.revocations, machine.holds),
+        *(machine.schedules, machine.tasks, machine.access, machine.revocations, machine.holds),
         machine.core.primitives[TEMPORARY],
     }
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from coterie.api.limits import WALL_MS_MAX
-from coterie.api.tasks import SKIP, Schedule, SetSlot, SlotRequest
+from coterie.api.schedules import SKIP, SetSlot, SlotRequest, Timing
 from coterie.node.schedules import (
     ALIASES,
     MISSED_COUNTED_MAX,
@@ -27,14 +27,14 @@ MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 BERLIN = "Europe/Berlin"
 
 
-def every(every_ms: int, start_ms: int = 0, catchup_ms: int = MINUTE) -> Schedule:
+def every(every_ms: int, start_ms: int = 0, catchup_ms: int = MINUTE) -> Timing:
     """Create an interval."""
-    return Schedule(every_ms, start_ms, "", "", SKIP, catchup_ms, 0)
+    return Timing(every_ms, start_ms, "", "", SKIP, catchup_ms, 0)
 
 
-def cron(text: str, timezone: str = "UTC", catchup_ms: int = MINUTE) -> Schedule:
+def cron(text: str, timezone: str = "UTC", catchup_ms: int = MINUTE) -> Timing:
     """Create a cron schedule."""
-    return Schedule(0, 0, text, timezone, SKIP, catchup_ms, 0)
+    return Timing(0, 0, text, timezone, SKIP, catchup_ms, 0)
 
 
 def ms(text: str) -> int:
@@ -42,7 +42,7 @@ def ms(text: str) -> int:
     return round(datetime.fromisoformat(text).timestamp() * 1000)
 
 
-def slots(schedule: Schedule, after: str, count: int) -> list[str]:
+def slots(schedule: Timing, after: str, count: int) -> list[str]:
     """Return the next slots in UTC, each computed from the previous one."""
     found: list[str] = []
     after_ms = ms(after)
@@ -57,7 +57,7 @@ def slots(schedule: Schedule, after: str, count: int) -> list[str]:
 
 class TestInterval:
     def test_slots_are_multiples_since_1970(self) -> None:
-        """A slot every five minutes is at :00, :05, and so on, whenever the task was created."""
+        """A slot every five minutes is at :00, :05, and so on, whenever the schedule was created."""
         assert slots(every(5 * MINUTE), "2026-03-01T10:03:00Z", 2) == ["01 10:05", "01 10:10"]
 
     def test_slots_follow_from_the_start(self) -> None:
@@ -110,7 +110,7 @@ class TestCatchup:
         ],
     )
     def test_a_slot_is_made_up_for_until_the_next_one(
-        self, schedule: Schedule, window_ms: int
+        self, schedule: Timing, window_ms: int
     ) -> None:
         """At least for a minute, and at most for a day."""
         schedule = replace(schedule, catchup_ms=0)
@@ -221,19 +221,19 @@ class TestCheck:
 class TestAnswer:
     def test_answers_under_the_revision_of_the_question(self) -> None:
         """The state machine accepts no other revision."""
-        wanted = SlotRequest("p", "t", 7, every(1_000), 5_000)
-        assert answer(wanted, 5_100) == SetSlot("p", "t", 7, 6_000, wall_ms=5_100)
+        wanted = SlotRequest("t", 7, every(1_000), 5_000)
+        assert answer(wanted, 5_100) == SetSlot("t", 7, 6_000, wall_ms=5_100)
 
     def test_jitter_is_the_same_for_the_same_slot(self) -> None:
         """It is derived from the names: two leaders agree, and two tasks or slots usually differ."""
         schedule = replace(every(HOUR), jitter_ms=600_000)
-        wanted = SlotRequest("p", "t", 7, schedule, 0)
+        wanted = SlotRequest("t", 7, schedule, 0)
         drawn = [jitter(wanted, slot * HOUR) for slot in range(50)]
         again = wanted._replace(revision=9, after_ms=5)
         assert drawn == [jitter(again, slot * HOUR) for slot in range(50)]
         assert len(set(drawn)) > 45
         assert all(0 <= one <= 600_000 for one in drawn)
-        assert jitter(wanted._replace(task="u"), 0) != drawn[0]
+        assert jitter(wanted._replace(name="u"), 0) != drawn[0]
         assert answer(wanted, 0).jitter_ms == drawn[1]
 
     def test_a_slot_within_its_jitter_is_not_too_late(self) -> None:

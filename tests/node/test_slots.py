@@ -1,4 +1,4 @@
-"""Slots of scheduled tasks: the leader computes them, and the state machine starts each one once."""
+"""Slots of schedules: the leader computes them, and the state machine starts each one once."""
 
 from __future__ import annotations
 
@@ -7,63 +7,78 @@ from unittest.mock import Mock
 
 import pytest
 
-from coterie.api.sessions import KeepAlive
-from coterie.api.tasks import (
+from coterie.api.batch import Batch
+from coterie.api.jobs import DeleteJob, Reserved, ReserveJobs
+from coterie.api.schedules import (
     ALLOW,
     SKIP,
-    FinishTasks,
-    NewTask,
-    PauseTask,
-    PutTasks,
-    Schedule,
+    JobTemplate,
+    ScheduleView,
+    SetSchedule,
     SetSlot,
     SlotRequest,
-    TaskView,
-    Work,
-    Worked,
+    Timing,
 )
+from coterie.api.sessions import KeepAlive
 from coterie.node import schedules
 from coterie.node.pending import RequestFailed
+from tests.machine.primitives.test_schedules import pause
 from tests.node.nodes import WALL_MS, Make, Nodes
 
+JOB = JobTemplate("cron")
 
-def every(every_ms: int, overlap: int = SKIP, catchup_ms: int = 60_000) -> Schedule:
+
+def every(every_ms: int, overlap: int = SKIP, catchup_ms: int = 60_000) -> Timing:
     """Create an interval."""
-    return Schedule(every_ms, 0, "", "", overlap, catchup_ms, 0)
+    return Timing(every_ms, 0, "", "", overlap, catchup_ms, 0)
 
 
-def put(nodes: Nodes, node: str, schedule: Schedule) -> None:
-    """Put a scheduled task."""
-    nodes.answer(nodes.submit(node, PutTasks("p", (NewTask("t", schedule=schedule),))))
-    nodes.until(lambda: all("p" in nodes[name].machine.tasks.pools for name in nodes.running))
+def put(nodes: Nodes, node: str, timing: Timing) -> None:
+    """Create the schedule t."""
+    nodes.answer(nodes.submit(node, SetSchedule("t", timing, JOB)))
+    nodes.until(lambda: all("t" in nodes[name].machine.schedules.names for name in nodes.running))
 
 
-def task(nodes: Nodes, node: str) -> TaskView:
-    """Return the task in the state of a node."""
-    info = nodes[node].machine.tasks.task_view("p", "t", nodes[node].machine.now_ms)
-    assert isinstance(info, TaskView)
-    return info
+def hourly(count: int) -> Batch:
+    """Return a command that creates several schedules."""
+    return Batch(tuple(SetSchedule(f"t{at}", every(3_600_000), JOB) for at in range(count)))
+
+
+def shown(nodes: Nodes, node: str, name: str = "t") -> ScheduleView:
+    """Return a schedule in the state of a node."""
+    view = nodes[node].machine.schedules.view(name, nodes[node].machine.now_ms)
+    assert view is not None
+    return view
 
 
 def slots(nodes: Nodes, node: str) -> list[int]:
     """Return the existing runs in ms after the simulated start."""
-    return [run.slot_ms - WALL_MS for run in task(nodes, node).runs if run.slot_ms is not None]
+    return [run.due_at_ms - WALL_MS for run in shown(nodes, node).runs]
+
+
+def do_next_job(nodes: Nodes) -> int:
+    """Wait for a job of the schedule, finish it at another node, and return its slot."""
+    reserved = nodes.answer(nodes.submit("b", ReserveJobs(("cron",), wait_ms=5_000)), within=10)
+    assert isinstance(reserved, Reserved)
+    (job,), (slot_ms,) = reserved.jobs, slots(nodes, "b")
+    nodes.answer(nodes.submit("c", DeleteJob(job.job, job.token)))
+    return slot_ms
 
 
 def is_known(nodes: Nodes) -> bool:
     """Return whether every node knows the next slot."""
-    return all(task(nodes, node).next_slot_ms is not None for node in nodes.running)
+    return all(shown(nodes, node).next_slot_ms is not None for node in nodes.running)
 
 
 @pytest.mark.parametrize("asked", ["a", "b"])
 def test_the_leader_answers_and_every_node_knows_the_slot(make: Make, asked: str) -> None:
-    """The task may be created at any node."""
+    """The schedule may be created at any node."""
     nodes = make()
     nodes.elect("a")
     put(nodes, asked, every(3_600_000))
     nodes.until(lambda: is_known(nodes))
     nodes.until(nodes.is_level)
-    assert task(nodes, "a") == task(nodes, "b") == task(nodes, "c")
+    assert shown(nodes, "a") == shown(nodes, "b") == shown(nodes, "c")
 
 
 def test_an_idle_cluster_fires_in_time_and_once_for_each_slot(make: Make) -> None:
@@ -79,19 +94,13 @@ def test_an_idle_cluster_fires_in_time_and_once_for_each_slot(make: Make) -> Non
 
 
 def test_a_worker_is_given_the_slot_and_the_next_one_comes(make: Make) -> None:
-    """The slot itself completes a parked `Work` request."""
+    """The slot itself completes a parked request for a job."""
     nodes = make()
     nodes.elect("a")
-    session = nodes.session("b")
     put(nodes, "a", every(1_000))
     for _ in range(3):
-        worked = nodes.answer(nodes.submit("b", Work(session, "p", None, 5_000)), within=10)
-        assert isinstance(worked, Worked)
-        (handed,) = worked.tasks
-        assert handed.slot_ms is not None
-        assert handed.slot_ms % 1_000 == 0
-        nodes.answer(nodes.submit("c", FinishTasks(session, "p", ((handed.id, handed.token),))))
-    assert task(nodes, "c").fired == 3
+        assert do_next_job(nodes) % 1_000 == 0
+    assert shown(nodes, "c").fired == 3
 
 
 def test_the_next_leader_continues_and_no_slot_fires_twice(make: Make) -> None:
@@ -104,7 +113,7 @@ def test_the_next_leader_continues_and_no_slot_fires_twice(make: Make) -> None:
     nodes.until(lambda: nodes.leader in {"b", "c"} and len(slots(nodes, "b")) >= 10, within=30)
     found = slots(nodes, "b")
     assert found == list(range(found[0], found[0] + 500 * len(found), 500))
-    assert task(nodes, "b").missed == 0
+    assert shown(nodes, "b").missed == 0
 
 
 def test_slots_during_downtime_are_missed_in_one_step(make: Make) -> None:
@@ -118,41 +127,39 @@ def test_slots_during_downtime_are_missed_in_one_step(make: Make) -> None:
     nodes.run(30.0)
     for name in nodes.names:
         nodes.start(name)
-    nodes.until(lambda: "p" in nodes["a"].machine.tasks.pools)
+    nodes.until(lambda: "t" in nodes["a"].machine.schedules.names)
     nodes.until(lambda: len(slots(nodes, "a")) >= 3, within=30)
     found = slots(nodes, "a")
     assert found == list(range(found[0], found[0] + 1_000 * len(found), 1_000))
-    missed = task(nodes, "a").missed
+    missed = shown(nodes, "a").missed
     assert missed >= 25
     assert found[0] % 1_000 == 0
 
 
-def test_a_paused_task_has_no_slot(make: Make) -> None:
+def test_a_paused_schedule_has_no_slot(make: Make) -> None:
     """It has no slot until it is resumed."""
     nodes = make()
     leader = nodes.elect("a")
     put(nodes, "a", every(1_000))
     nodes.until(lambda: is_known(nodes))
-    nodes.answer(nodes.submit("a", PauseTask("p", "t", True)))
+    nodes.answer(nodes.submit("a", pause(name="t")))
     sealed = leader.counters.entries_sealed
     nodes.run(5.0)
     assert leader.counters.entries_sealed == sealed
-    assert task(nodes, "a").fired == 0
-    nodes.answer(nodes.submit("a", PauseTask("p", "t", False)))
+    assert shown(nodes, "a").fired == 0
+    nodes.answer(nodes.submit("a", pause(False, "t")))
     nodes.until(lambda: len(slots(nodes, "a")) == 1, within=10)
 
 
 def test_a_schedule_that_this_node_cannot_read_stops_nothing_else(make: Make) -> None:
-    """The slot is requested once, and other tasks get their slots."""
+    """The slot is requested once, and other schedules get their slots."""
     nodes = make()
     nodes.elect("a")
-    strange = Schedule(0, 0, "* * * * *", "Mars/Olympus", SKIP, 60_000, 0)
-    new = (NewTask("s", schedule=strange), NewTask("t", schedule=every(1_000)))
-    nodes.answer(nodes.submit("a", PutTasks("p", new)))
+    strange = Timing(0, 0, "* * * * *", "Mars/Olympus", SKIP, 60_000, 0)
+    nodes.answer(nodes.submit("a", SetSchedule("s", strange, JOB)))
+    put(nodes, "a", every(1_000))
     nodes.until(lambda: len(slots(nodes, "a")) == 1, within=10)
-    info = nodes["a"].machine.tasks.task_view("p", "s", 0)
-    assert isinstance(info, TaskView)
-    assert info.next_slot_ms is None
+    assert shown(nodes, "a", "s").next_slot_ms is None
 
 
 def test_a_slot_that_cannot_be_computed_is_not_tried_in_every_round(
@@ -162,7 +169,7 @@ def test_a_slot_that_cannot_be_computed_is_not_tried_in_every_round(
     nodes.elect("a")
     answer = Mock(wraps=schedules.answer)
     monkeypatch.setattr(schedules, "answer", answer)
-    put(nodes, "a", Schedule(0, 0, "* * * * *", "Mars/Olympus", SKIP, 60_000, 0))
+    put(nodes, "a", Timing(0, 0, "* * * * *", "Mars/Olympus", SKIP, 60_000, 0))
     nodes.run(5.0)
     assert answer.call_count == 1
     nodes.until(lambda: answer.call_count == 2)
@@ -172,9 +179,8 @@ def test_many_schedules_at_once_are_all_answered(make: Make) -> None:
     """There are more than one round can process."""
     nodes = make()
     nodes.elect("a")
-    new = tuple(NewTask(f"t{number}", schedule=every(3_600_000)) for number in range(300))
-    nodes.answer(nodes.submit("b", PutTasks("p", new)))
-    nodes.until(lambda: not len(nodes["c"].machine.tasks.slots), within=10)
+    nodes.answer(nodes.submit("b", hourly(200)))
+    nodes.until(lambda: not len(nodes["c"].machine.schedules.slots), within=10)
     nodes.until(nodes.is_level)
     assert nodes["c"].machine.next_wall_ms() is not None
 
@@ -190,7 +196,7 @@ def test_a_question_whose_answer_was_lost_is_asked_again(
     put(nodes, "a", every(1_000))
     nodes.run(1.0)
     monkeypatch.setattr(leader, "issue", issue)
-    nodes.until(lambda: task(nodes, "a").fired == 1, within=30)
+    nodes.until(lambda: shown(nodes, "a").fired == 1, within=30)
 
 
 @pytest.mark.parametrize("ahead_ms", [3_600_000, 366 * 86_400_000, -3_600_000])
@@ -217,8 +223,7 @@ def test_schedules_continue_after_all_clocks_are_corrected(
     nodes = make()
     nodes.elect("a")
     put(nodes, "a", every(1_000))
-    session = nodes.session("a")
-    nodes.until(lambda: task(nodes, "a").fired == 1, within=10)
+    nodes.until(lambda: shown(nodes, "a").fired == 1, within=10)
     nodes.wall_ahead_ms = dict.fromkeys(nodes.names, ahead_ms)
     nodes.run(3.0)
     nodes.wall_ahead_ms = dict.fromkeys(nodes.names, 0)
@@ -226,10 +231,7 @@ def test_schedules_continue_after_all_clocks_are_corrected(
         nodes.elect("b")
     began_ms = nodes.wall_ms()
     for _ in range(5):
-        worked = nodes.answer(nodes.submit("b", Work(session, "p", None, 5_000)), within=10)
-        assert isinstance(worked, Worked)
-        held = tuple((one.id, one.token) for one in worked.tasks)
-        nodes.answer(nodes.submit("c", FinishTasks(session, "p", held)))
+        do_next_job(nodes)
     assert nodes.wall_ms() - began_ms < 10_000
 
 
@@ -238,13 +240,11 @@ def test_a_full_queue_stops_no_schedule(make: Make) -> None:
     nodes = make(queue_requests_max=3)
     nodes.elect("a")
     session = nodes.session("a")
-    new = tuple(NewTask(f"t{number}", schedule=every(3_600_000)) for number in range(60))
-    nodes.answer(nodes.submit("a", PutTasks("p", new)))
+    nodes.answer(nodes.submit("a", hourly(60)))
     load = [nodes.submit("a", KeepAlive(session)) for _ in range(20)]
-    nodes.until(lambda: not nodes["a"].machine.tasks.slots, within=60)
+    nodes.until(lambda: not nodes["a"].machine.schedules.slots, within=60)
     assert any(isinstance(ask.replies[0], RequestFailed) for ask in load)
-    infos = [nodes["a"].machine.tasks.task_view("p", one.id, 0) for one in new]
-    assert all(isinstance(info, TaskView) and info.next_slot_ms is not None for info in infos)
+    assert all(shown(nodes, "a", f"t{at}").next_slot_ms is not None for at in range(60))
 
 
 def test_slots_that_take_long_to_work_out_do_not_hold_the_leader_up(
@@ -264,8 +264,7 @@ def test_slots_that_take_long_to_work_out_do_not_hold_the_leader_up(
         return answer(wanted, wall_ms)
 
     monkeypatch.setattr(schedules, "answer", answer_slowly)
-    new = tuple(NewTask(f"t{number}", schedule=every(3_600_000)) for number in range(40))
-    nodes.submit("a", PutTasks("p", new))
-    nodes.until(lambda: asked.total() == 40 and not len(nodes["c"].machine.tasks.slots))
+    nodes.submit("a", hourly(40))
+    nodes.until(lambda: asked.total() == 40 and not len(nodes["c"].machine.schedules.slots))
     assert max(asked.values()) == 2
     assert nodes.leader == "a"

@@ -9,6 +9,7 @@ import pytest
 from coterie import errors
 from coterie.api.batch import Batch
 from coterie.api.jobs import DeleteJob, KeepTubes, PurgeTube, PutJob, ReserveJobs
+from coterie.api.schedules import JobTemplate, SetSchedule
 from coterie.api.schema.base import Command
 from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession
 from coterie.api.tasks import NewTask, PutTasks, Work
@@ -53,13 +54,13 @@ def test_a_backlog_stays_in_the_batcher(
 
 def test_principals_take_turns_for_their_slots() -> None:
     drive, requests = Drive(), Mock(pending=Mock(internal=0))
-    tasks = tuple(NewTask(name, schedule=parse_cron("0 0 1 1 *")) for name in NAMES)
+    timing, job = parse_cron("0 0 1 1 *"), JobTemplate("t")
     for drive.principal in "ann", "bob":
-        drive.ask(PutTasks(drive.principal, tasks))
+        drive.ask(*(SetSchedule(drive.principal + name, timing, job) for name in NAMES))
     replica, wall_clock = Mock(machine=drive.machine), Mock(now_ms=int)
     term = LeaderTerm(NodeSettings(node="a", peers={}))
     SlotProposer(replica, requests, wall_clock=wall_clock, clock=float).step(term)
-    assert [call.args[0].pool for call in requests.issue.mock_calls[:4]] == ["ann", "bob"] * 2
+    assert [call.args[0].name[:3] for call in requests.issue.mock_calls[:4]] == ["ann", "bob"] * 2
 
 
 def test_a_cron_that_never_matches_is_refused() -> None:

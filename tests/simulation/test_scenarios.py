@@ -11,21 +11,15 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.api.tasks import (
-    FinishTasks,
-    NewTask,
-    PutTasks,
-    RunTask,
-    Work,
-    Worked,
-)
+from coterie.api.jobs import CancelJob
+from coterie.api.schedules import JobTemplate, RunSchedule, SetSchedule
 from coterie.api.tickets import ClaimTicket, DrainTicket, IssueTicket, ReleaseTicket, TicketClaimed
 from coterie.machine.machine import Machine
-from coterie.node import schedules
+from coterie.node.schedules import answer
 from coterie.wire.frames import MembersRequest
 from jepsen.simulation import faults, operators
 from jepsen.simulation.network import SECOND
-from jepsen.simulation.workloads import tasks, tickets
+from jepsen.simulation.workloads import schedules, tickets
 from tests.node.backups import backup_of
 from tests.replication.group import library_clock
 from tests.simulation.test_operators import Site
@@ -152,28 +146,22 @@ def test_a_drain_ends_with_a_ticket_whose_claim_was_revoked() -> None:
 
 
 def test_a_manual_run_is_buffered_in_the_entry_that_starts_a_buffered_slot() -> None:
-    bench = Bench(tasks.TaskChecker)
-    machine, session = bench.timeline.machine, bench.open(60_000)
+    bench = Bench(schedules.ScheduleChecker)
+    machine = bench.timeline.machine
 
     def fire(wall_ms: int) -> None:
-        [wanted] = machine.tasks.slot_requests(0, 1)
-        bench.do(schedules.answer(wanted, bench.wall_ms))
+        [wanted] = machine.schedules.slots.requests(0, 1)
+        bench.do(answer(wanted, bench.wall_ms))
         bench.wall_ms = wall_ms
         bench.commit()
 
-    def work() -> FinishTasks:
-        worked = bench.outcome(bench.do(Work(session, tasks.CRON)))
-        assert isinstance(worked, Worked)
-        return FinishTasks(session, tasks.CRON, (("tack", worked.tasks[0].token),))
-
     bench.wall_ms = 500
-    bench.do(PutTasks(tasks.CRON, (NewTask("tack", schedule=tasks.SCHEDULES["tack"]),)))
+    bench.do(SetSchedule("tack", schedules.TIMINGS["tack"], JobTemplate(schedules.TUBE)))
     fire(1_000)
-    finish = work()
     fire(2_000)
     bench.wall_ms = 2_300
-    bench.commit(bench.ask(finish), bench.ask(RunTask(tasks.CRON, "tack")))
+    bench.commit(bench.ask(CancelJob(1)), bench.ask(RunSchedule("tack")))
     assert {"fired", "buffered"} <= {event.what for event in machine.core.events}
-    bench.do(work())
+    bench.do(CancelJob(2))
     fire(3_000)
     assert bench.violations == []

@@ -1,14 +1,16 @@
-"""The checker of tasks must detect planted bugs within a few seeds, and report the right rule."""
+"""The checkers of tasks and schedules must detect planted bugs within a few seeds, and report the right rule."""
 
 from __future__ import annotations
 
 import pytest
 
 from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.primitives.schedules.records import Slot
+from coterie.machine.primitives.schedules.runs import Runs
+from coterie.machine.primitives.schedules.slots import Slots
 from coterie.machine.primitives.tasks import tasks
-from coterie.machine.primitives.tasks.pools import Run, Slot, TaskPool
-from coterie.machine.primitives.tasks.runs import Runs
-from coterie.machine.primitives.tasks.slots import Slots
+from coterie.machine.primitives.tasks.pools import Task, TaskPool
+from coterie.machine.primitives.tasks.states import States
 from coterie.machine.primitives.tasks.tasks import Tasks
 from coterie.node import schedules
 from tests.simulation.planted import Plant, assert_detected
@@ -28,7 +30,9 @@ def any_token_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def everything_for_the_first(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first worker gets all tasks."""
-    monkeypatch.setattr(TaskPool, "next_for", lambda pool, *_: [pool.runs[n] for n in pool.free])
+    monkeypatch.setattr(
+        TaskPool, "next_for", lambda pool, *_: [pool.by_number[n] for n in pool.free]
+    )
 
 
 def shares_are_wrong(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -51,16 +55,13 @@ def tasks_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def a_given_back_task_has_two_holders(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tasks remain in the list of their previous holder."""
-    clear_holder = Runs._clear_holder
+    clear_holder = States._clear_holder
 
-    def keep(self: Runs, run: Run) -> None:
-        worker = run.task.pool.workers.get(run.session or "")
-        kept = None if worker is None else dict(worker.held)
-        clear_holder(self, run)
-        if worker is not None and kept is not None and run.slot_ms is None:
-            run.session = worker.session
+    def keep(self: States, task: Task, session: Session) -> None:
+        clear_holder(self, task, session)
+        task.session = session.id
 
-    monkeypatch.setattr(Runs, "_clear_holder", keep)
+    monkeypatch.setattr(States, "_clear_holder", keep)
 
 
 def slots_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,14 +87,18 @@ def late_slots_are_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Slots, "due", eager)
 
 
+def retried_runs_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A failed job that is retried does not wait for the current run of its schedule."""
+    monkeypatch.setattr(Runs, "is_busy", lambda *_: False)
+
+
 def slots_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Tasks forget their last slot."""
+    """Schedules forget their last slot."""
     due = Slots.due
 
     def amnesiac(self: Slots, slot: Slot) -> None:
         due(self, slot)
-        assert slot.task.timing is not None
-        slot.task.timing.after_ms -= 5_000
+        slot.schedule.after_ms -= 5_000
 
     monkeypatch.setattr(Slots, "due", amnesiac)
 
@@ -109,9 +114,6 @@ def slots_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
             a_given_back_task_has_two_holders,
             {"tasks", "no exception in apply", "snapshots lose nothing"},
         ),
-        (slots_are_left_out, {"slots"}),
-        (late_slots_are_run, {"slots"}),
-        (slots_come_again, {"slots"}),
     ],
 )
 @pytest.mark.long
@@ -120,3 +122,20 @@ def test_a_planted_bug_is_detected(
 ) -> None:
     plant(monkeypatch)
     assert_detected("tasks", laws)
+
+
+@pytest.mark.parametrize(
+    ("plant", "law"),
+    [
+        (slots_are_left_out, "slots"),
+        (late_slots_are_run, "slots"),
+        (slots_come_again, "slots"),
+        (retried_runs_overlap, "one run at a time"),
+    ],
+)
+@pytest.mark.long
+def test_a_planted_bug_in_schedules_is_detected(
+    plant: Plant, law: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    plant(monkeypatch)
+    assert_detected("schedules", {law})

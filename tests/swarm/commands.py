@@ -237,5 +237,5 @@ class RandomCommands:
     def _text(self, name: str, existing: object) -> str:
         if isinstance(existing, str) and self._rng.random() < 0.9:
             return existing
-        is_part = name in {"ticket", "task", "id", "only", "jobs", "key", "group"}
+        is_part = name in {"ticket", "task", "id", "key", "group"}
         return self._rng.choice(TEXTS.get(name, self._parts if is_part else self._names))

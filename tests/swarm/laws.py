@@ -18,8 +18,8 @@ from unittest import mock
 
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched
+from coterie.api.schedules import SlotVoid
 from coterie.api.schema.base import Command, Outcome, Queued, Refusal
-from coterie.api.tasks import SlotVoid
 from coterie.gateway import replies
 from coterie.machine import explain, invariants
 from coterie.machine.kernel.entry import LogRequest, RequestId, RequestOutcome

@@ -79,7 +79,7 @@ class RandomLog:
 
     def _of_nodes(self, outcomes: list[RequestOutcome]) -> list[Command]:
         """Set the slots of most schedules, and undo some grants."""
-        rng, wanted = self._rng, self._machine.tasks.slot_requests()
+        rng, wanted = self._rng, self._machine.schedules.slots.requests()
         own: list[Command] = [
             schedules.answer(one, self._wall_ms) for one in wanted if rng.random() < 0.7
         ]

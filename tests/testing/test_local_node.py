@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.api.schema.base import Command, SessionExpired, SessionNotFound
+from coterie.api.schedules import JobTemplate, SetSchedule, Timing
+from coterie.api.schema.base import SessionExpired, SessionNotFound
 from coterie.api.sessions import KeepAlive, OpenSession, SessionOpened, SessionRenewed
-from coterie.api.tasks import ALLOW, NewTask, PutTasks, Schedule, Work, Worked
 from coterie.testing.local_node import LocalNode
 
 WALL_MS = 1_767_225_600_000
-EVERY_MINUTE = Schedule(
-    every_ms=60_000, start_ms=0, cron="", timezone="", overlap=ALLOW, catchup_ms=0, jitter_ms=0
-)
-MINUTELY = NewTask("minutely", schedule=EVERY_MINUTE)
+MINUTELY = SetSchedule("minutely", Timing(every_ms=60_000), JobTemplate("reports"))
 
 
 @pytest.fixture
@@ -47,28 +44,20 @@ def test_it_knows_its_next_deadline(node: LocalNode) -> None:
 
 def test_a_schedule_comes_due_by_the_wall_clock(node: LocalNode) -> None:
     """Like a leader, the node computes the next slot, which then becomes due."""
-    session = opened(node, ttl_ms=3_600_000)
-    node.carry_out(PutTasks("reports", (MINUTELY,)))
-    assert worked(node, Work(session, "reports")) == ()
+    node.carry_out(MINUTELY)
+    assert not node.machine.jobs.store.jobs
     due_ms = node.next_due_ms()
     assert due_ms is not None
     node.advance(due_ms - node.now_ms() - 1)
-    assert worked(node, Work(session, "reports")) == ()
+    assert not node.machine.jobs.store.jobs
     node.advance(1)
     assert node.wall_ms() % 60_000 == 0
-    assert len(worked(node, Work(session, "reports"))) == 1
+    assert len(node.machine.jobs.store.jobs) == 1
 
 
 def test_without_a_wall_clock_schedules_stay_unanswered() -> None:
     """For tests that compute them themselves."""
     node = LocalNode()
-    node.carry_out(PutTasks("reports", (MINUTELY,)))
-    assert len(node.machine.tasks.slot_requests()) == 1
+    node.carry_out(MINUTELY)
+    assert len(node.machine.schedules.slots.requests(0)) == 1
     assert node.wall_ms() == 0
-
-
-def worked(node: LocalNode, command: Command) -> tuple[object, ...]:
-    """Return the tasks assigned to a worker."""
-    outcome = node.carry_out(command)
-    assert isinstance(outcome, Worked), outcome
-    return tuple(outcome.tasks)

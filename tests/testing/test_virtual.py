@@ -17,7 +17,6 @@ from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
 from coterie.client.rpc.retry import Policy
 from coterie.client.sync.client import Job
-from coterie.client.workers.runner import AsyncTask
 from coterie.errors import DuplicateKey, Indefinite, LockHeld, LockLost, Overloaded, Timeout
 from coterie.testing import VirtualCluster
 from coterie.testing.processes import ProcessCluster
@@ -224,22 +223,28 @@ class TestTime:
         ran: list[datetime] = []
         has_run = threading.Semaphore(0)
         with coterie.client() as client, ThreadPoolExecutor() as threads:
-            client.pool("ticks").put([{"id": "tick", "schedule": {"every": "1m"}}])
-            runner = client.runner("ticks")
+            client.schedule("tick").set(every="1m", tube="ticks", overlap="allow")
 
-            @runner.task
-            def tick(task: AsyncTask) -> None:
+            def tick(_: object) -> None:
                 ran.append(coterie.wall)
                 has_run.release()
 
-            running = threads.submit(runner.run)
+            worker = client.worker("ticks", handle=tick)
+            running = threads.submit(worker.run)
             for _ in range(3):
                 coterie.until_waiting()
                 coterie.advance("1m")
                 assert has_run.acquire(timeout=WITHIN_S)
-            runner.stop()
+            worker.stop()
             running.result(WITHIN_S)
-        assert len(ran) == 3
+        assert [at.minute for at in ran] == [1, 2, 3]
+
+    def test_one_advance_passes_each_due_time(self, coterie: VirtualCluster) -> None:
+        """It is not an outage, in which runs would be missed."""
+        client = coterie.client()
+        client.schedule("tick").set(cron="@hourly", tube="ticks", overlap="allow")
+        coterie.advance("5h")
+        assert (client.tube("ticks").show().ready, client.schedule("tick").show().missed) == (5, 0)
 
 
 class TestWaits:

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from benchmarks.worst_cases import HOUR, HOURLY, State
-from coterie.api import access, jobs, limits, locks, sessions, tasks, tickets
+from coterie.api import access, jobs, limits, locks, schedules, sessions, tasks, tickets
 from coterie.api.batch import Batch
 from tests.swarm.laws import other_limits
 
@@ -44,11 +42,10 @@ def a_worker_gives_many_tasks_back(s: State) -> None:
 
 
 def a_schedule_has_many_jobs(s: State) -> None:
-    task = tasks.NewTask("a", schedule=replace(HOURLY, overlap=tasks.ALLOW))
-    s.build([tasks.PutTasks("p", (task,), jobs=(("a", tasks.JobTemplate("t")),))])
-    s.build([tasks.RunTask("p", "a")] * 10)
+    s.build([schedules.SetSchedule("a", HOURLY, schedules.JobTemplate("t"))])
+    s.build([schedules.RunSchedule("a")] * 10)
     s.build(jobs.FailJob(id, 0, force=True) for id in range(1, 11))
-    s.build([tasks.RunTask("p", "a"), jobs.FailJob(11, 0, force=True)])
+    s.build([schedules.RunSchedule("a"), jobs.FailJob(11, 0, force=True)])
 
 
 def new_keys_replace_old_ones(s: State) -> None:

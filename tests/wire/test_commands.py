@@ -264,9 +264,11 @@ def test_numbers_are_unique_and_stay() -> None:
         "FinishTasks": 124,
         "ReleaseTasks": 125,
         "LeavePool": 126,
-        "PauseTask": 127,
         "RunTask": 128,
-        "SetSlot": 129,
         "Batch": 150,
+        "SetSchedule": 210,
+        "DeleteSchedule": 211,
+        "RunSchedule": 212,
+        "SetSlot": 213,
     }
     assert {name: numbers.get(name) for name in known} == known

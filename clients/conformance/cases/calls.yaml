@@ -249,7 +249,7 @@
     - {do: put, tube: $odd, body: x}
     - {do: work, tube: $odd, concurrency: 1}
     - {event: started, expect: {body: x}}
-    - {do: schedule, pool: $odd, task: $odd}
+    - {do: put_task, pool: $odd, task: $odd}
     - {do: run, pool: $odd, concurrency: 1, ttl_ms: 60000}
     - {event: started, expect: {task: $odd}}
 

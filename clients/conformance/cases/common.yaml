@@ -58,15 +58,15 @@ variants:
     runner: &runner
       sequences:
         function-runs:
-          - {do: schedule, pool: $name, task: first}
+          - {do: put_task, pool: $name, task: first}
           - {do: run, pool: $name, concurrency: 1, ttl_ms: $ttl_ms, max_run_ms: $max_run_ms, as: service}
           - {event: started, as: held}
         service-waits:
-          - {cluster: PUT /v1/pools/$name/tasks, body: {tasks: [{id: first, schedule: {every: 24h, start: '2100-01-01T00:00:00Z'}}]}}
+          - {cluster: PUT /v1/pools/$name/tasks, body: {tasks: []}}
           - {fault: count, match: '/work '}
           - {do: run, pool: $name, concurrency: 1, ttl_ms: $ttl_ms}
           - {triggered: count}
-        work-arrives: [{cluster: POST /v1/pools/$name/tasks/first/run}]
+        work-arrives: [{cluster: PUT /v1/pools/$name/tasks, body: {tasks: [{id: first}]}}]
         work-is-replaced: [{cluster: POST /v1/pools/$name/revoke, body: {force: true}}]
         rival-gets-nothing:
           - {use: new-rival}
@@ -178,18 +178,16 @@ sequences:
 
   # The function of $runner, whose session has $ttl_ms, has started $task.
   client-has-task:
-    - {do: schedule, pool: $name, task: first, data: x}
+    - {do: put_task, pool: $name, task: first, data: x}
     - {do: run, pool: $name, concurrency: 2, ttl_ms: $ttl_ms, as: runner}
-    - {event: started, expect: {task: first, data: x}, as: task}
+    - {event: started, expect: {task: first, data: x, permanent: false}, as: task}
   task-is-finished:
     - {poll: GET /v1/pools/$name/tasks/first, expect: task_not_found}
-  client-has-scheduled-run:
-    - {cluster: PUT /v1/pools/$name/tasks, body: {tasks: [{id: first, schedule: {every: 24h, start: '2100-01-01T00:00:00Z'}}]}}
-    - {cluster: POST /v1/pools/$name/tasks/first/run}
-    - {do: run, pool: $name, concurrency: 1, ttl_ms: 300000, as: runner}
-    - {event: started, as: task}
-  scheduled-run-is-finished:
-    - {poll: GET /v1/pools/$name/tasks/first, expect: {last_run: {result: finished}}}
+  # As `client-has-task`. If the runner applied its own limit or delay, the task would not start again in time.
+  client-has-permanent-task:
+    - {do: put_task, pool: $name, task: first, permanent: true}
+    - {do: run, pool: $name, concurrency: 2, ttl_ms: 300000, max_failures: 1, retry_ms: 3600000, as: runner}
+    - {event: started, expect: {task: first, permanent: true}, as: task}
   rival-gets-task:
     - {use: new-rival}
     - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: 30s}, expect: {tasks: [{id: first}]}}

@@ -39,11 +39,11 @@
 - name: late-task-takes-only-one-slot
   rule: P1
   steps:
-    - {do: schedule, pool: $name, task: first}
+    - {do: put_task, pool: $name, task: first}
     - {do: run, pool: $name, concurrency: 2, ttl_ms: 300000, max_run_ms: 500}
     - {event: started, as: task}
     - {event: lost, token: $task.token}
-    - {do: schedule, pool: $name, task: second}
+    - {do: put_task, pool: $name, task: second}
     - {event: started, expect: {task: second}}
     - {cluster: GET /v1/pools/$name/tasks/first, expect: {token: $task.token, failures: 0}}
 

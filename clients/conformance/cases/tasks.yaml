@@ -1,4 +1,4 @@
-- name: lost-responses-of-schedule-and-work
+- name: lost-responses-of-put-and-work
   rule: C2
   steps:
     - {fault: drop_response, match: PUT .*/tasks}
@@ -48,14 +48,13 @@
     - {use: task-is-finished}
     - {no_event: started}
 
-- name: scheduled-task-runs-again
+- name: permanent-task-starts-again-after-a-return
   rule: T2
   steps:
-    - {do: schedule, pool: $name, task: first, every_ms: 1000}
-    - {do: run, pool: $name, concurrency: 1, ttl_ms: 60000}
-    - {event: started, as: task}
+    - {use: client-has-permanent-task}
     - {do: finish, token: $task.token}
     - {event: started, expect: {task: first, token: {above: $task.token}}}
+    - {cluster: GET /v1/pools/$name/tasks/first, expect: {failures: 0}}
 
 - name: busy-runner-gets-more-tasks
   rule: T3
@@ -143,37 +142,6 @@
     - {reply: stop}
     - {use: task-is-finished}
 
-- name: scheduled-run-succeeds-after-it-was-told-to-stop
-  rule: T8
-  steps:
-    - {use: client-has-scheduled-run}
-    - {do: stop, of: $runner.id, as: stop, background: true}
-    - {event: lost, token: $task.token}
-    - {do: finish, token: $task.token}
-    - {reply: stop}
-    - {use: scheduled-run-is-finished}
-
-- name: revoked-scheduled-run-succeeds
-  rule: T8
-  steps:
-    - {use: client-has-scheduled-run}
-    - {cluster: POST /v1/pools/$name/revoke}
-    - {event: lost, token: $task.token}
-    - {do: finish, token: $task.token}
-    - {use: scheduled-run-is-finished}
-
-- name: scheduled-run-succeeds-after-its-lease
-  rule: T8
-  steps:
-    - {do: schedule, pool: $name, task: first, every_ms: 1000}
-    - {do: run, pool: $name, concurrency: 1, ttl_ms: 5000}
-    - {event: started, as: task}
-    - {fault: respond, match: 'keepalive|/work ', code: no_leader, times: all}
-    - {fault: count, match: /finish}
-    - {event: lost, token: $task.token}
-    - {do: finish, token: $task.token}
-    - {triggered: count}
-
 - name: endless-task-outlasts-a-stop
   rule: T8
   steps:
@@ -198,7 +166,7 @@
   steps:
     - {use: client-has-task, ttl_ms: 300000}
     - {cluster: PUT /v1/pools/$name/tasks, body: {tasks: [], give_back: true}}
-    - {do: schedule, pool: $name, task: second}
+    - {do: put_task, pool: $name, task: second}
     - {event: started, expect: {task: second}, as: second}
     - {use: new-rival}
     - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session}, expect: {tasks: []}}
@@ -209,17 +177,45 @@
 - name: endless-task-outlasts-its-time-limit
   rule: T8
   steps:
-    - {do: schedule, pool: $name, task: first}
+    - {do: put_task, pool: $name, task: first}
     - {do: run, pool: $name, concurrency: 1, ttl_ms: 300000, max_run_ms: 500}
     - {event: started, as: task}
     - {event: lost, token: $task.token}
     - {do: finish, token: $task.token}
     - {poll: GET /v1/pools/$name/tasks/first, expect: {failures: {above: 0}}}
 
+- name: permanent-task-outlasts-the-limit-of-failures
+  rule: T9
+  steps:
+    - {use: client-has-permanent-task}
+    - {do: finish, token: $task.token, error: broken}
+    - {event: started, as: second}
+    - {do: finish, token: $second.token, error: broken}
+    - {event: started}
+    - {cluster: GET /v1/pools/$name/tasks/first, expect: {state: held, failures: 2}}
+
+- name: permanent-task-does-not-fail-for-good
+  rule: T9
+  steps:
+    - {use: client-has-permanent-task}
+    - {do: finish, token: $task.token, error: broken, permanent: true}
+    - {event: started, expect: {task: first, token: {above: $task.token}}}
+    - {cluster: GET /v1/pools/$name/tasks/first, expect: {failures: 1}}
+
+- name: permanent-task-is-handed-over-without-a-backoff
+  rule: T8
+  steps:
+    - {use: client-has-permanent-task}
+    - {do: stop, of: $runner.id, as: stop, background: true}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token}
+    - {reply: stop}
+    - {cluster: GET /v1/pools/$name/tasks/first, expect: {state: free, failures: 0}}
+
 - name: time-limit-of-a-task
   rule: T7
   steps:
-    - {do: schedule, pool: $name, task: first}
+    - {do: put_task, pool: $name, task: first}
     - {do: run, pool: $name, concurrency: 1, ttl_ms: 300000, max_run_ms: 500}
     - {event: started, as: task}
     - {event: lost, token: $task.token}
@@ -232,13 +228,13 @@
     - {fault: count, match: '/work '}
     - {do: run, pool: $name, concurrency: 1, ttl_ms: 60000}
     - {triggered: count}
-    - {do: schedule, pool: $name, task: first}
+    - {do: put_task, pool: $name, task: first}
     - {event: started}
 
 - name: stop-races-with-a-task
   rule: T7
   steps:
-    - {do: schedule, pool: $name, task: first}
+    - {do: put_task, pool: $name, task: first}
     - {fault: hold_response, match: '/work '}
     - {do: run, pool: $name, concurrency: 1, ttl_ms: 300000, as: runner}
     - {triggered: hold_response}
@@ -253,7 +249,7 @@
   each: [pushes]
   steps:
     - {use: client-has-task, ttl_ms: 5000}
-    - {do: schedule, pool: $name, task: second}
+    - {do: put_task, pool: $name, task: second}
     - {event: started, as: kept}
     - {cluster: POST /v1/pools/$name/revoke, body: {token: $task.token}}
     - {use: rival-gets-task}

@@ -1697,7 +1697,7 @@ type SetTube struct {
 	Rate       *RateRule `json:"rate,omitzero"`
 	// how long new jobs stay after they are done or cancelled; default: 0s
 	Keep  *time.Duration `json:"keep,omitzero"`
-	Retry *TubeRetryRule `json:"retry,omitzero"`
+	Retry *RetrySettings `json:"retry,omitzero"`
 	// whether a failed job stops its group, with a group limit of 1; default: true
 	FailedBlocksGroup *bool `json:"failed_blocks_group,omitzero"`
 	// settings to remove, or to give their defaults: "group_limit", "rate", "keep", "retry",
@@ -1772,6 +1772,113 @@ func (o ListTubes) Request() (Request, *TubePage) {
 	return Request{Method: "GET", Path: "/v1/tubes", Operation: "listTubes"}.with(param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(TubePage)
 }
 
+// SetSchedule is the operation PUT /v1/schedules/{name}. Create a schedule, or change its settings.
+//
+// The slots of the interval `every` are multiples since 1970, or counted from `start`. `cron` has five
+// fields, or six with seconds first, and applies in `timezone`, by default UTC. `overlap`: if a run is
+// still in progress, the next one is skipped (the default), waits for its end (at most one does), or
+// runs at the same time. `jitter`: each run starts up to this much later. The slots of a `paused`
+// schedule are not caught up.
+//
+// A run that would start later than `catchup_window` after its slot, because of an outage, is missed.
+// The default is the time to the next slot, at least a minute and at most a day.
+//
+// A setting that is left out stays as it is; null gives it its default. This also holds inside `job`.
+// `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`.
+type SetSchedule struct {
+	Name string `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string `json:"-"`
+	// "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds
+	Every time.Duration `json:"every,omitzero"`
+	// a time with its zone, as in "2026-03-01T08:00:00Z"
+	Start    time.Time `json:"start,omitzero"`
+	Cron     string    `json:"cron,omitzero"`
+	Timezone string    `json:"timezone,omitzero"`
+	Overlap  string    `json:"overlap,omitzero"`
+	// "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds
+	CatchupWindow time.Duration `json:"catchup_window,omitzero"`
+	// "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds
+	Jitter *time.Duration `json:"jitter,omitzero"`
+	Paused *bool          `json:"paused,omitzero"`
+	Job    ScheduleJob    `json:"job,omitzero"`
+	// settings to remove, or to give their defaults: "every", "start", "cron", "timezone", "overlap",
+	// "catchup_window", "jitter", "paused"
+	Unset []string `json:"-"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o SetSchedule) MarshalJSON() ([]byte, error) {
+	type plain SetSchedule
+	return withNulls(o.Unset, struct {
+		plain
+		Every         duration  `json:"every,omitzero"`
+		CatchupWindow duration  `json:"catchup_window,omitzero"`
+		Jitter        *duration `json:"jitter,omitzero"`
+	}{plain(o), duration(o.Every), duration(o.CatchupWindow), (*duration)(o.Jitter)})
+}
+
+// Request implements [Operation].
+func (o SetSchedule) Request() (Request, *ScheduleSet) {
+	return Request{Method: "PUT", Path: "/v1/schedules/{name}", Operation: "setSchedule", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"name", o.Name}), new(ScheduleSet)
+}
+
+// DeleteSchedule is the operation DELETE /v1/schedules/{name}. Delete a schedule. The jobs that it has
+// put stay in their tube.
+type DeleteSchedule struct {
+	Name string `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string `json:"-"`
+}
+
+// Request implements [Operation].
+func (o DeleteSchedule) Request() (Request, *struct{}) {
+	return Request{Method: "DELETE", Path: "/v1/schedules/{name}", Operation: "deleteSchedule", IdempotencyKey: o.IdempotencyKey}.with(param{"name", o.Name}), new(struct{})
+}
+
+// GetSchedule is the operation GET /v1/schedules/{name}. Show a schedule: its settings, when it is due
+// next, and its last runs.
+type GetSchedule struct {
+	Name string `json:"-"`
+	// linearizable: reflects every acknowledged write; stale: the state of this node
+	Consistency string `json:"-"`
+}
+
+// Request implements [Operation].
+func (o GetSchedule) Request() (Request, *ScheduleView) {
+	return Request{Method: "GET", Path: "/v1/schedules/{name}", Operation: "getSchedule"}.with(param{"name", o.Name}, param{"consistency", o.Consistency}), new(ScheduleView)
+}
+
+// RunSchedule is the operation POST /v1/schedules/{name}/run. Put the job of a schedule now, even if
+// the schedule is paused. `overlap` applies.
+type RunSchedule struct {
+	Name string `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string `json:"-"`
+}
+
+// Request implements [Operation].
+func (o RunSchedule) Request() (Request, *ScheduleRan) {
+	return Request{Method: "POST", Path: "/v1/schedules/{name}/run", Operation: "runSchedule", IdempotencyKey: o.IdempotencyKey}.with(param{"name", o.Name}), new(ScheduleRan)
+}
+
+// ListSchedules is the operation GET /v1/schedules. List the schedules by name.
+type ListSchedules struct {
+	// only names with this prefix
+	Prefix string `json:"-"`
+	// start after this entry: `next` of the previous page
+	After string `json:"-"`
+	// maximum number of results
+	Limit int64 `json:"-"`
+	// linearizable: reflects every acknowledged write; stale: the state of this node
+	Consistency string `json:"-"`
+}
+
+// Request implements [Operation].
+func (o ListSchedules) Request() (Request, *SchedulePage) {
+	return Request{Method: "GET", Path: "/v1/schedules", Operation: "listSchedules"}.with(param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(SchedulePage)
+}
+
 // PutTasks is the operation PUT /v1/pools/{pool}/tasks. Put tasks into a pool: add new ones, update
 // existing ones.
 //
@@ -1819,8 +1926,8 @@ func (o DeleteTask) Request() (Request, *TaskRemoved) {
 	return Request{Method: "DELETE", Path: "/v1/pools/{pool}/tasks/{task}", Operation: "deleteTask", IdempotencyKey: o.IdempotencyKey}.with(param{"pool", o.Pool}, param{"task", o.Task}), new(TaskRemoved)
 }
 
-// GetTask is the operation GET /v1/pools/{pool}/tasks/{task}. Show a task: its workers, and when it is
-// due next.
+// GetTask is the operation GET /v1/pools/{pool}/tasks/{task}. Show a task: its state, its worker, and
+// its last error.
 type GetTask struct {
 	Pool string `json:"-"`
 	Task string `json:"-"`
@@ -1880,8 +1987,6 @@ type TakeTasks struct {
 	Limit *int64 `json:"limit,omitzero"`
 	// maximum time to wait; default: do not wait
 	Wait time.Duration `json:"wait,omitzero"`
-	// ids of the tasks that this worker can do; default: all
-	Only []string `json:"only,omitzero"`
 	// the `hold` of each revoked grant that the client treats as lost, and has yet to release
 	Revoked []int64 `json:"revoked,omitzero"`
 }
@@ -1999,36 +2104,7 @@ func (o LeavePool) Request() (Request, *PoolLeft) {
 	return Request{Method: "POST", Path: "/v1/pools/{pool}/leave", Operation: "leavePool", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"pool", o.Pool}), new(PoolLeft)
 }
 
-// PauseTask is the operation POST /v1/pools/{pool}/tasks/{task}/pause. Pause the schedule of a task;
-// the runs of that time are not caught up.
-type PauseTask struct {
-	Pool string `json:"-"`
-	Task string `json:"-"`
-	// optional; see [Request]
-	IdempotencyKey string `json:"-"`
-}
-
-// Request implements [Operation].
-func (o PauseTask) Request() (Request, *TaskPaused) {
-	return Request{Method: "POST", Path: "/v1/pools/{pool}/tasks/{task}/pause", Operation: "pauseTask", IdempotencyKey: o.IdempotencyKey}.with(param{"pool", o.Pool}, param{"task", o.Task}), new(TaskPaused)
-}
-
-// ResumeTask is the operation POST /v1/pools/{pool}/tasks/{task}/resume. Resume the schedule of a
-// task, with the next slot.
-type ResumeTask struct {
-	Pool string `json:"-"`
-	Task string `json:"-"`
-	// optional; see [Request]
-	IdempotencyKey string `json:"-"`
-}
-
-// Request implements [Operation].
-func (o ResumeTask) Request() (Request, *TaskPaused) {
-	return Request{Method: "POST", Path: "/v1/pools/{pool}/tasks/{task}/resume", Operation: "resumeTask", IdempotencyKey: o.IdempotencyKey}.with(param{"pool", o.Pool}, param{"task", o.Task}), new(TaskPaused)
-}
-
-// RunTask is the operation POST /v1/pools/{pool}/tasks/{task}/run. Run a scheduled task now, or retry
-// a failed one.
+// RunTask is the operation POST /v1/pools/{pool}/tasks/{task}/run. Retry a failed or delayed task now.
 type RunTask struct {
 	Pool string `json:"-"`
 	Task string `json:"-"`
@@ -2039,20 +2115,6 @@ type RunTask struct {
 // Request implements [Operation].
 func (o RunTask) Request() (Request, *TaskRan) {
 	return Request{Method: "POST", Path: "/v1/pools/{pool}/tasks/{task}/run", Operation: "runTask", IdempotencyKey: o.IdempotencyKey}.with(param{"pool", o.Pool}, param{"task", o.Task}), new(TaskRan)
-}
-
-// GetTaskHistory is the operation GET /v1/pools/{pool}/tasks/{task}/history. List the last runs of a
-// scheduled task that this node has, newest first.
-type GetTaskHistory struct {
-	Pool string `json:"-"`
-	Task string `json:"-"`
-	// linearizable: reflects every acknowledged write; stale: the state of this node
-	Consistency string `json:"-"`
-}
-
-// Request implements [Operation].
-func (o GetTaskHistory) Request() (Request, *TaskHistory) {
-	return Request{Method: "GET", Path: "/v1/pools/{pool}/tasks/{task}/history", Operation: "getTaskHistory"}.with(param{"pool", o.Pool}, param{"task", o.Task}, param{"consistency", o.Consistency}), new(TaskHistory)
 }
 
 // ListPools is the operation GET /v1/pools. List the pools by name.
@@ -2288,8 +2350,8 @@ func (o ListDeadlocks) Request() (Request, *Deadlocks) {
 	return Request{Method: "GET", Path: "/v1/deadlocks", Operation: "listDeadlocks"}.with(param{"consistency", o.Consistency}), new(Deadlocks)
 }
 
-// ListWarnings is the operation GET /v1/warnings. List the tubes, pools, locks and other objects that
-// need attention.
+// ListWarnings is the operation GET /v1/warnings. List the tubes, schedules, locks and other objects
+// that need attention.
 type ListWarnings struct {
 	// only names with this prefix
 	Prefix string `json:"-"`
@@ -2303,7 +2365,7 @@ func (o ListWarnings) Request() (Request, *Warnings) {
 }
 
 // ListWorkers is the operation GET /v1/workers. List the workers of tubes and pools, with their jobs
-// and runs.
+// and tasks.
 type ListWorkers struct {
 	// only names with this prefix
 	Prefix string `json:"-"`
@@ -2532,17 +2594,17 @@ type AffectedObject struct {
 
 // AssignedTask is a schema of the API. A task that the session holds.
 //
-// `slot_ms`: time for which the run was scheduled, in milliseconds since 1970. `attempt` counts from
-// 1. `failures`: number of failed attempts before.
+// `attempt` counts from 1. `failures`: number of failed attempts before. `permanent`: the cluster
+// starts the task again after any end, and chooses the backoff.
 type AssignedTask struct {
 	ID string `json:"id"`
 	// as a payload, or null
 	Data Payload `json:"data"`
 	// fencing token of the grant
-	Token    int64  `json:"token"`
-	SlotMs   *int64 `json:"slot_ms"`
-	Attempt  int64  `json:"attempt"`
-	Failures int64  `json:"failures"`
+	Token     int64 `json:"token"`
+	Attempt   int64 `json:"attempt"`
+	Failures  int64 `json:"failures"`
+	Permanent bool  `json:"permanent"`
 }
 
 // AttemptError is a schema of the API. Why the attempt failed. Long texts are truncated.
@@ -3106,10 +3168,12 @@ type JobSelection struct {
 	IDs   []int64 `json:"ids"`
 }
 
-// JobTemplate is a schema of the API. The job that each slot of a schedule puts. Its body is the data
-// of the task, or else its id.
+// JobTemplate is a schema of the API. The job that a schedule puts. A `body` or a `name` of null
+// stands for the name of the schedule.
 type JobTemplate struct {
 	Tube string `json:"tube"`
+	// as a payload, or null
+	Body Payload `json:"body"`
 	// smaller numbers are served first
 	Priority int64 `json:"priority"`
 	TTRMs    int64 `json:"ttr_ms"`
@@ -3195,9 +3259,10 @@ type JobView struct {
 	// milliseconds
 	StartedAtMs *int64 `json:"started_at_ms"`
 	// id of the job
-	BlockedBy *int64       `json:"blocked_by"`
-	Schedule  *ScheduledBy `json:"schedule"`
-	Suspect   bool         `json:"suspect"`
+	BlockedBy *int64 `json:"blocked_by"`
+	// the schedule that has put the job
+	Schedule string `json:"schedule"`
+	Suspect  bool   `json:"suspect"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
@@ -3234,11 +3299,11 @@ type LastError struct {
 	AtMs int64 `json:"at_ms"`
 }
 
-// LastRun is a schema of the API. An attempt of a scheduled task that has ended, at `ended_at_ms`
+// LastRun is a schema of the API. An attempt at a job of a schedule that has ended, at `ended_at_ms`
 // since 1970.
 //
-// `result`: `finished`, `failed`, or the event by which the worker lost it, such as `released`.
-// `worker`: the name or id of the session.
+// `result`: `finished`, `failed`, or the event by which the worker lost the job, such as `released`.
+// `worker`: the name of the worker, or the name or id of its session.
 type LastRun struct {
 	Result string `json:"result"`
 	Worker string `json:"worker"`
@@ -3599,15 +3664,13 @@ type PoolSession struct {
 
 // PoolSummary is a schema of the API. One pool.
 //
-// Of its `run_count` runs, `free_count` can be assigned now and `delayed_count` later; `failed_count`
-// were given up. Runs that are jobs in progress count in their tube instead. `share` is that of a
-// worker that can do all tasks.
+// Of its `task_count` tasks, `free_count` can be assigned now and `delayed_count` later;
+// `failed_count` were given up. `share` is the number of tasks that each worker may hold.
 type PoolSummary struct {
 	Pool         string `json:"pool"`
 	Cap          *int64 `json:"cap"`
 	GiveBack     bool   `json:"give_back"`
 	TaskCount    int64  `json:"task_count"`
-	RunCount     int64  `json:"run_count"`
 	FreeCount    int64  `json:"free_count"`
 	DelayedCount int64  `json:"delayed_count"`
 	FailedCount  int64  `json:"failed_count"`
@@ -3620,13 +3683,12 @@ type PoolSummary struct {
 // PoolView is a schema of the API. One pool with its sessions, in order of joining, and a page of its
 // tasks, by id.
 //
-// `failing`: the ids of the first 20 schedules, of all pages, whose last three attempts have failed.
+// `failing`: the ids of the first 20 permanent tasks, of all pages, that keep failing.
 type PoolView struct {
 	Pool         string        `json:"pool"`
 	Cap          *int64        `json:"cap"`
 	GiveBack     bool          `json:"give_back"`
 	TaskCount    int64         `json:"task_count"`
-	RunCount     int64         `json:"run_count"`
 	FreeCount    int64         `json:"free_count"`
 	DelayedCount int64         `json:"delayed_count"`
 	FailedCount  int64         `json:"failed_count"`
@@ -3789,6 +3851,31 @@ func (o RetryRule) MarshalJSON() ([]byte, error) {
 	}{plain(o), duration(o.Delay), duration(o.DelayMax)})
 }
 
+// RetrySettings is a schema of the API. What happens after a failed attempt.
+//
+// An attempt fails if the job is released with an `error`, if its `ttr` is exceeded, or if the session
+// of its worker expires. The job is `retrying` during its backoff, and `failed` when it is given up.
+type RetrySettings struct {
+	// failed attempts after which a job is given up; 0: no limit; default: 25
+	MaxFailures *int64 `json:"max_failures,omitzero"`
+	// backoff after the first error; it doubles with each one; default: 1s
+	Delay time.Duration `json:"delay,omitzero"`
+	// longest backoff, unless `delay` is longer; default: 1h
+	DelayMax time.Duration `json:"delay_max,omitzero"`
+	// settings to remove, or to give their defaults: "max_failures", "delay", "delay_max"
+	Unset []string `json:"-"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o RetrySettings) MarshalJSON() ([]byte, error) {
+	type plain RetrySettings
+	return withNulls(o.Unset, struct {
+		plain
+		Delay    duration `json:"delay,omitzero"`
+		DelayMax duration `json:"delay_max,omitzero"`
+	}{plain(o), duration(o.Delay), duration(o.DelayMax)})
+}
+
 // RevokeStatus is a schema of the API. The grants of `holders` are revoked; it is empty if nothing was
 // held.
 //
@@ -3945,30 +4032,108 @@ type RoomView struct {
 	Principal string `json:"principal,omitzero"`
 }
 
-// RunView is a schema of the API. One run of a task, scheduled for `slot_ms`.
+// RunView is a schema of the API. A job of a schedule that is in progress. `due_at_ms` is its slot, in
+// milliseconds since 1970.
 //
-// A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the
-// schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts`
-// counts the grants, `failures` those that failed. `job`: the run is this job, and has no token.
+// `reserved_for_ms` is null unless the job is reserved.
 type RunView struct {
-	State  string `json:"state"`
-	SlotMs *int64 `json:"slot_ms"`
-	Holder string `json:"holder"`
-	// fencing token of the grant
-	Token *int64 `json:"token"`
+	// id of the job
+	Job   int64  `json:"job"`
+	State string `json:"state"`
 	// milliseconds
-	HeldForMs *int64 `json:"held_for_ms"`
+	DueAtMs  int64 `json:"due_at_ms"`
+	Attempts int64 `json:"attempts"`
+	Failures int64 `json:"failures"`
 	// milliseconds
-	DelayedForMs *int64 `json:"delayed_for_ms"`
-	Attempts     int64  `json:"attempts"`
-	Failures     int64  `json:"failures"`
-	Job          *int64 `json:"job,omitzero"`
+	ReservedForMs *int64 `json:"reserved_for_ms"`
 }
 
-// ScheduleView is a schema of the API. A schedule, with durations in milliseconds.
+// ScheduleJob is a schema of the API. The job that a schedule puts, with the options of a put. A new
+// schedule requires `tube`.
 //
-// The default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one.
-type ScheduleView struct {
+// The default of `body` and of `name` is the name of the schedule. A slot is skipped if its job is
+// refused, because of its `key` or a limit.
+type ScheduleJob struct {
+	// 1..200 bytes of UTF-8 without control characters
+	Tube string `json:"tube,omitzero"`
+	// as a payload, or null
+	Body any `json:"body,omitzero"`
+	// smaller numbers are served first
+	Priority *int64 `json:"priority,omitzero"`
+	// how long a reservation lasts; default: 60s
+	TTR time.Duration `json:"ttr,omitzero"`
+	// 1..200 bytes of UTF-8 without control characters
+	Key string `json:"key,omitzero"`
+	// such as a tenant or an account; the groups of a tube take turns
+	Group string `json:"group,omitzero"`
+	// how long the job stays after it is done or cancelled; default: as its tube
+	Keep *time.Duration `json:"keep,omitzero"`
+	// what the job does, such as a function; lists show it and filter by it
+	Name  string         `json:"name,omitzero"`
+	Retry *RetrySettings `json:"retry,omitzero"`
+	// settings to remove, or to give their defaults: "body", "priority", "ttr", "key", "group", "keep",
+	// "name", "retry"
+	Unset []string `json:"-"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o ScheduleJob) MarshalJSON() ([]byte, error) {
+	type plain ScheduleJob
+	return withNulls(o.Unset, struct {
+		plain
+		Body payload   `json:"body,omitzero"`
+		TTR  duration  `json:"ttr,omitzero"`
+		Keep *duration `json:"keep,omitzero"`
+	}{plain(o), payload{o.Body}, duration(o.TTR), (*duration)(o.Keep)})
+}
+
+// ScheduleNotFound is a schema of the API. No such schedule.
+type ScheduleNotFound struct {
+	Name string `json:"name"`
+}
+
+// SchedulePage is a schema of the API. Schedules by name; pass `next` as `after` to get the next page.
+type SchedulePage struct {
+	Schedules []ScheduleSummary `json:"schedules"`
+	Next      string            `json:"next,omitzero"`
+}
+
+// ScheduleRan is a schema of the API. The run was `started` as `job`, `buffered` until the current run
+// ends, or `skipped`.
+//
+// `reason` of a skipped run: `overlap`, or the code with which its job was refused, such as
+// `duplicate_key`.
+type ScheduleRan struct {
+	Name string `json:"name"`
+	Run  string `json:"run"`
+	// id of the job
+	Job    *int64 `json:"job"`
+	Reason string `json:"reason"`
+}
+
+// ScheduleSet is a schema of the API. The schedule was `created` or `changed`, or it is `unchanged`
+// because it had these settings.
+type ScheduleSet struct {
+	Name   string `json:"name"`
+	Result string `json:"result"`
+	Paused bool   `json:"paused"`
+}
+
+// ScheduleSummary is a schema of the API. One schedule, with its settings and its `runs` that are in
+// progress, oldest first.
+//
+// `state` is `running` while a worker has its job, and otherwise the state of that job. Without a job,
+// it is `paused`; or `failed`, from the time when a job is given up or refused until the next slot; or
+// `over` if there is no further slot.
+//
+// `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known
+// yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. The
+// default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one.
+// `fired`, `skipped` and `missed` count slots, and `failures` counts the failed attempts since the
+// last success. `failing`: the schedule has a warning because of these, or because it is `failed`.
+type ScheduleSummary struct {
+	Name  string `json:"name"`
+	State string `json:"state"`
 	// milliseconds
 	EveryMs  *int64 `json:"every_ms"`
 	StartMs  *int64 `json:"start_ms"`
@@ -3978,16 +4143,58 @@ type ScheduleView struct {
 	// milliseconds
 	CatchupWindowMs int64 `json:"catchup_window_ms"`
 	// milliseconds
-	JitterMs int64 `json:"jitter_ms"`
-	Paused   bool  `json:"paused"`
+	JitterMs       int64       `json:"jitter_ms"`
+	Paused         bool        `json:"paused"`
+	Job            JobTemplate `json:"job"`
+	NextSlotMs     *int64      `json:"next_slot_ms"`
+	NextDueMs      *int64      `json:"next_due_ms"`
+	BufferedSlotMs *int64      `json:"buffered_slot_ms"`
+	Runs           []RunView   `json:"runs"`
+	Fired          int64       `json:"fired"`
+	Skipped        int64       `json:"skipped"`
+	Missed         int64       `json:"missed"`
+	Failures       int64       `json:"failures"`
+	Failing        bool        `json:"failing"`
+	LastError      *LastError  `json:"last_error"`
+	LastRun        *LastRun    `json:"last_run"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
-// ScheduledBy is a schema of the API. The task whose schedule has put the job, for the time `slot_ms`,
-// in milliseconds since 1970.
-type ScheduledBy struct {
-	Pool   string `json:"pool"`
-	Task   string `json:"task"`
-	SlotMs int64  `json:"slot_ms"`
+// ScheduleView is a schema of the API. One schedule, as in a list, and the `history` of its last
+// attempts, newest first.
+//
+// A node keeps 20 attempts for each of the 1,000 schedules that ran last, in its memory. After a
+// restart, it has those since its last snapshot, and at least the last one.
+type ScheduleView struct {
+	Name  string `json:"name"`
+	State string `json:"state"`
+	// milliseconds
+	EveryMs  *int64 `json:"every_ms"`
+	StartMs  *int64 `json:"start_ms"`
+	Cron     string `json:"cron"`
+	Timezone string `json:"timezone"`
+	Overlap  string `json:"overlap"`
+	// milliseconds
+	CatchupWindowMs int64 `json:"catchup_window_ms"`
+	// milliseconds
+	JitterMs       int64       `json:"jitter_ms"`
+	Paused         bool        `json:"paused"`
+	Job            JobTemplate `json:"job"`
+	NextSlotMs     *int64      `json:"next_slot_ms"`
+	NextDueMs      *int64      `json:"next_due_ms"`
+	BufferedSlotMs *int64      `json:"buffered_slot_ms"`
+	Runs           []RunView   `json:"runs"`
+	Fired          int64       `json:"fired"`
+	Skipped        int64       `json:"skipped"`
+	Missed         int64       `json:"missed"`
+	Failures       int64       `json:"failures"`
+	Failing        bool        `json:"failing"`
+	LastError      *LastError  `json:"last_error"`
+	LastRun        *LastRun    `json:"last_run"`
+	History        []LastRun   `json:"history"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // SemaphoreDeleted is a schema of the API. The semaphore was deleted.
@@ -4266,71 +4473,14 @@ type Storage struct {
 	MissingFile   string `json:"missing_file,omitzero"`
 }
 
-// TaskHistory is a schema of the API. The last attempts of a scheduled task, newest first.
-//
-// A node keeps 20 for each of the 1,000 tasks that ran last, in its memory. After a restart, it has
-// those since its last snapshot, and at least the last one.
-type TaskHistory struct {
-	Runs []LastRun `json:"runs"`
-}
-
-// TaskJob is a schema of the API. Each slot puts one job into `tube`. The run lasts until this job is
-// done, given up or deleted.
-//
-// The body of the job is the `data` of the task, or else its id. By default, its `name` is that id,
-// and its `retry.max_failures` is `max_failures` of the task, or else that of the tube. A slot is
-// skipped if its job is refused, because of its `key` or a limit. A task that has no job yet requires
-// `tube`.
-type TaskJob struct {
-	// 1..200 bytes of UTF-8 without control characters
-	Tube string `json:"tube,omitzero"`
-	// smaller numbers are served first
-	Priority *int64 `json:"priority,omitzero"`
-	// how long a reservation lasts; default: 60s
-	TTR time.Duration `json:"ttr,omitzero"`
-	// 1..200 bytes of UTF-8 without control characters
-	Key string `json:"key,omitzero"`
-	// such as a tenant or an account; the groups of a tube take turns
-	Group string `json:"group,omitzero"`
-	// how long the job stays after it is done or cancelled; default: as its tube
-	Keep *time.Duration `json:"keep,omitzero"`
-	// what the job does, such as a function; lists show it and filter by it
-	Name  string     `json:"name,omitzero"`
-	Retry *RetryRule `json:"retry,omitzero"`
-	// settings to remove, or to give their defaults: "priority", "ttr", "key", "group", "keep", "name",
-	// "retry"
-	Unset []string `json:"-"`
-}
-
-// MarshalJSON implements [json.Marshaler].
-func (o TaskJob) MarshalJSON() ([]byte, error) {
-	type plain TaskJob
-	return withNulls(o.Unset, struct {
-		plain
-		TTR  duration  `json:"ttr,omitzero"`
-		Keep *duration `json:"keep,omitzero"`
-	}{plain(o), duration(o.TTR), (*duration)(o.Keep)})
-}
-
 // TaskNotFound is a schema of the API. No such task.
 type TaskNotFound struct {
 	Pool string `json:"pool"`
 	Task string `json:"task"`
 }
 
-// TaskNotScheduled is a schema of the API. The task has no schedule.
-type TaskNotScheduled struct {
-	Pool string `json:"pool"`
-	Task string `json:"task"`
-}
-
-// TaskPaused is a schema of the API. Whether the schedule is paused.
-type TaskPaused struct {
-	Paused bool `json:"paused"`
-}
-
-// TaskRan is a schema of the API. The run was started, buffered until the current one ends, or
-// skipped.
+// TaskRan is a schema of the API. The task was `started`, or `skipped` because it was neither failed
+// nor delayed.
 type TaskRan struct {
 	Run string `json:"run"`
 }
@@ -4341,62 +4491,21 @@ type TaskRemoved struct {
 	Removed bool     `json:"removed"`
 }
 
-// TaskSchedule is a schema of the API. When a task runs: at an interval (`every`), or by `cron` in a
-// `timezone`.
+// TaskToPut is a schema of the API. A task to add or update.
 //
-// The slots of an interval are multiples since 1970, or counted from `start`. Cron has five fields, or
-// six with seconds first, and may start with `CRON_TZ=Europe/Berlin`. `overlap`: if a run is still in
-// progress, the next one is skipped (the default), waits for its end (at most one does), or runs at
-// the same time. `jitter`: each run starts up to this much later.
+// After `max_failures` failed attempts, the task is given up until it is run manually or put again; 0:
+// no limit. A `permanent` task is for endless work. It is never finished or given up: it starts again
+// after a backoff of 1s, which doubles up to 1m, and is forgotten after a minute of running.
 //
-// A run that would start later than `catchup_window` after its slot, because of an outage, is missed.
-// The default is the time to the next slot, at least a minute and at most a day.
-type TaskSchedule struct {
-	// "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds
-	Every time.Duration `json:"every,omitzero"`
-	// a time with its zone, as in "2026-03-01T08:00:00Z"
-	Start    time.Time `json:"start,omitzero"`
-	Cron     string    `json:"cron,omitzero"`
-	Timezone string    `json:"timezone,omitzero"`
-	Overlap  string    `json:"overlap,omitzero"`
-	// "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds
-	CatchupWindow time.Duration `json:"catchup_window,omitzero"`
-	// "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds
-	Jitter *time.Duration `json:"jitter,omitzero"`
-	Paused *bool          `json:"paused,omitzero"`
-	// settings to remove, or to give their defaults: "every", "start", "cron", "timezone", "overlap",
-	// "catchup_window", "jitter", "paused"
-	Unset []string `json:"-"`
-}
-
-// MarshalJSON implements [json.Marshaler].
-func (o TaskSchedule) MarshalJSON() ([]byte, error) {
-	type plain TaskSchedule
-	return withNulls(o.Unset, struct {
-		plain
-		Every         duration  `json:"every,omitzero"`
-		CatchupWindow duration  `json:"catchup_window,omitzero"`
-		Jitter        *duration `json:"jitter,omitzero"`
-	}{plain(o), duration(o.Every), duration(o.CatchupWindow), (*duration)(o.Jitter)})
-}
-
-// TaskToPut is a schema of the API. A task to add or update. Without a `schedule`, it runs once.
-//
-// A schedule can also be a text: an interval or a cron expression. After `max_failures` failed
-// attempts, the task is given up until it is run manually, put again, or its next slot is due; 0: no
-// limit.
-//
-// A setting that is left out stays as it is; null gives it its default. This also holds inside
-// `schedule` and `job`. `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`.
+// A setting that is left out stays as it is; null gives it its default.
 type TaskToPut struct {
 	// 1..200 bytes of UTF-8 without control characters
 	ID string `json:"id"`
 	// as a payload, or null
-	Data        any           `json:"data,omitzero"`
-	Schedule    *TaskSchedule `json:"schedule,omitzero"`
-	MaxFailures *int64        `json:"max_failures,omitzero"`
-	Job         *TaskJob      `json:"job,omitzero"`
-	// settings to remove, or to give their defaults: "data", "schedule", "max_failures", "job"
+	Data        any    `json:"data,omitzero"`
+	MaxFailures *int64 `json:"max_failures,omitzero"`
+	Permanent   *bool  `json:"permanent,omitzero"`
+	// settings to remove, or to give their defaults: "data", "max_failures", "permanent"
 	Unset []string `json:"-"`
 }
 
@@ -4416,13 +4525,11 @@ type TaskToken struct {
 	Token int64 `json:"token"`
 }
 
-// TaskView is a schema of the API. One task with its runs, oldest first.
+// TaskView is a schema of the API. One task.
 //
-// `holder`, `token` and `held_for_ms` are those of the oldest run that is held, `attempts` and
-// `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is
-// no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits
-// for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in
-// the pool that can do the task. `job`: each run is such a job.
+// A `delayed` task is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: a worker
+// has not yet stopped a removed task with the same id. `holder`, `token` and `held_for_ms` are null
+// unless the task is `held`. `attempts` counts its grants, `failures` those that failed.
 type TaskView struct {
 	ID    string `json:"id"`
 	State string `json:"state"`
@@ -4432,22 +4539,14 @@ type TaskView struct {
 	// fencing token of the grant
 	Token *int64 `json:"token"`
 	// milliseconds
-	HeldForMs      *int64        `json:"held_for_ms"`
-	Runs           []RunView     `json:"runs"`
-	Schedule       *ScheduleView `json:"schedule"`
-	NextSlotMs     *int64        `json:"next_slot_ms"`
-	NextDueMs      *int64        `json:"next_due_ms"`
-	BufferedSlotMs *int64        `json:"buffered_slot_ms"`
-	Fired          int64         `json:"fired"`
-	Skipped        int64         `json:"skipped"`
-	Missed         int64         `json:"missed"`
-	Attempts       int64         `json:"attempts"`
-	Failures       int64         `json:"failures"`
-	MaxFailures    int64         `json:"max_failures"`
-	LastError      *LastError    `json:"last_error"`
-	WorkerCount    int64         `json:"worker_count"`
-	LastRun        *LastRun      `json:"last_run"`
-	Job            *JobTemplate  `json:"job"`
+	HeldForMs *int64 `json:"held_for_ms"`
+	// milliseconds
+	DelayedForMs *int64     `json:"delayed_for_ms"`
+	Attempts     int64      `json:"attempts"`
+	Failures     int64      `json:"failures"`
+	MaxFailures  int64      `json:"max_failures"`
+	Permanent    bool       `json:"permanent"`
+	LastError    *LastError `json:"last_error"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
@@ -4677,31 +4776,6 @@ type TubePurged struct {
 	Left   int64  `json:"left"`
 }
 
-// TubeRetryRule is a schema of the API. What happens after a failed attempt.
-//
-// An attempt fails if the job is released with an `error`, if its `ttr` is exceeded, or if the session
-// of its worker expires. The job is `retrying` during its backoff, and `failed` when it is given up.
-type TubeRetryRule struct {
-	// failed attempts after which a job is given up; 0: no limit; default: 25
-	MaxFailures *int64 `json:"max_failures,omitzero"`
-	// backoff after the first error; it doubles with each one; default: 1s
-	Delay time.Duration `json:"delay,omitzero"`
-	// longest backoff, unless `delay` is longer; default: 1h
-	DelayMax time.Duration `json:"delay_max,omitzero"`
-	// settings to remove, or to give their defaults: "max_failures", "delay", "delay_max"
-	Unset []string `json:"-"`
-}
-
-// MarshalJSON implements [json.Marshaler].
-func (o TubeRetryRule) MarshalJSON() ([]byte, error) {
-	type plain TubeRetryRule
-	return withNulls(o.Unset, struct {
-		plain
-		Delay    duration `json:"delay,omitzero"`
-		DelayMax duration `json:"delay_max,omitzero"`
-	}{plain(o), duration(o.Delay), duration(o.DelayMax)})
-}
-
 // TubeSet is a schema of the API. The tube has these settings.
 type TubeSet struct {
 	Tube       string `json:"tube"`
@@ -4863,7 +4937,7 @@ type Warnings struct {
 //
 // `index` is the log position, and `seq` the number of the event in that entry. `what`: such as
 // granted, released, lost, revoked, removed, expired, closed or put. `kind`: such as session, lock,
-// semaphore, ticket, tube or task. The members after `token` depend on these two.
+// semaphore, ticket, tube, schedule or task. The members after `token` depend on these two.
 type WatchEvent struct {
 	Index   int64  `json:"index"`
 	Seq     int64  `json:"seq"`
@@ -5211,14 +5285,14 @@ const ErrJobReserved Code = "job_reserved"
 // ErrJobNotFound is the code of a problem document. Its details are a [JobNotFound].
 const ErrJobNotFound Code = "job_not_found"
 
+// ErrScheduleNotFound is the code of a problem document. Its details are a [ScheduleNotFound].
+const ErrScheduleNotFound Code = "schedule_not_found"
+
 // ErrPoolNotFound is the code of a problem document. Its details are a [PoolNotFound].
 const ErrPoolNotFound Code = "pool_not_found"
 
 // ErrTaskNotFound is the code of a problem document. Its details are a [TaskNotFound].
 const ErrTaskNotFound Code = "task_not_found"
-
-// ErrTaskNotScheduled is the code of a problem document. Its details are a [TaskNotScheduled].
-const ErrTaskNotScheduled Code = "task_not_scheduled"
 
 // ErrRoleNotFound is the code of a problem document. Its details are a [RoleNotFound].
 const ErrRoleNotFound Code = "role_not_found"

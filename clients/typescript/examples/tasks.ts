@@ -1,10 +1,7 @@
 import { Client, type Task } from "@coterie/client";
 
 await using client = new Client();
-await client.putTasks("reports", [
-  { id: "import 7", data: "s3://in/7" },
-  { id: "weekly", schedule: { cron: "0 6 * * 1", timezone: "Europe/Berlin" } },
-]);
+await client.putTasks("reports", [{ id: "import 7", data: "s3://in/7" }]);
 
 async function run(task: Task) {
   console.log(task.id, task.data, task.token > 0); // return: finished; throw: retried later

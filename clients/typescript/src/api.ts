@@ -264,17 +264,16 @@ export type JobNotFound = {
   /** id of the job */
   job: number;
 };
+/** No such schedule. */
+export type ScheduleNotFound = {
+  name: string;
+};
 /** No such pool. */
 export type PoolNotFound = {
   pool: string;
 };
 /** No such task. */
 export type TaskNotFound = {
-  pool: string;
-  task: string;
-};
-/** The task has no schedule. */
-export type TaskNotScheduled = {
   pool: string;
   task: string;
 };
@@ -322,7 +321,7 @@ export type WatchResync = {
 export type WatchEnded = {
   why: string;
 };
-/** A change of an object. Later versions may add members, and values of `what`. `index` is the log position, and `seq` the number of the event in that entry. `what`: such as granted, released, lost, revoked, removed, expired, closed or put. `kind`: such as session, lock, semaphore, ticket, tube or task. The members after `token` depend on these two. */
+/** A change of an object. Later versions may add members, and values of `what`. `index` is the log position, and `seq` the number of the event in that entry. `what`: such as granted, released, lost, revoked, removed, expired, closed or put. `kind`: such as session, lock, semaphore, ticket, tube, schedule or task. The members after `token` depend on these two. */
 export type WatchEvent = {
   index: number;
   seq: number;
@@ -1519,7 +1518,8 @@ export type JobView = {
   started_at_ms: number | null;
   /** id of the job */
   blocked_by: number | null;
-  schedule: ScheduledBy | null;
+  /** the schedule that has put the job */
+  schedule: string | null;
   suspect: boolean;
   /** its owner; absent if access control was off at its creation */
   principal?: string;
@@ -1538,12 +1538,6 @@ export type Retry = {
   max_failures: number | null;
   delay_ms: number | null;
   delay_max_ms: number | null;
-};
-/** The task whose schedule has put the job, for the time `slot_ms`, in milliseconds since 1970. */
-export type ScheduledBy = {
-  pool: string;
-  task: string;
-  slot_ms: number;
 };
 /** Selected jobs of a tube; pass `next` as `after` to get the next page. Failed jobs come first, then retrying, reserved, ready and delayed ones, each in the order of their queue. Done and cancelled jobs are newest first. A page of a search can be short or empty, and have a `next`. */
 export type JobPage = {
@@ -1621,7 +1615,7 @@ export type SetTubeBody = {
   rate?: RateRule | null;
   /** how long new jobs stay after they are done or cancelled; default: 0s */
   keep?: string | null;
-  retry?: TubeRetryRule | null;
+  retry?: RetrySettings | null;
   /** whether a failed job stops its group, with a group limit of 1; default: true */
   failed_blocks_group?: boolean | null;
 };
@@ -1632,7 +1626,7 @@ export type RateRule = {
   per?: string | null;
 };
 /** What happens after a failed attempt. An attempt fails if the job is released with an `error`, if its `ttr` is exceeded, or if the session of its worker expires. The job is `retrying` during its backoff, and `failed` when it is given up. */
-export type TubeRetryRule = {
+export type RetrySettings = {
   /** failed attempts after which a job is given up; 0: no limit; default: 25 */
   max_failures?: number | null;
   /** backoff after the first error; it doubles with each one; default: 1s */
@@ -1726,29 +1720,8 @@ export type JobTotals = {
   put: number;
   timeouts: number;
 };
-/** Add or update tasks. `cap` and `give_back` are settings of the pool. A setting that is left out stays as it is; null gives it its default. */
-export type PutTasksBody = {
-  tasks?: Array<TaskToPut>;
-  /** remove all other tasks of the pool, and all other settings of these */
-  replace?: boolean;
-  /** maximum number of tasks per session; 0: only its share */
-  cap?: number | null;
-  /** take tasks away from sessions that are over their share */
-  give_back?: boolean | null;
-};
-/** A task to add or update. Without a `schedule`, it runs once. A schedule can also be a text: an interval or a cron expression. After `max_failures` failed attempts, the task is given up until it is run manually, put again, or its next slot is due; 0: no limit. A setting that is left out stays as it is; null gives it its default. This also holds inside `schedule` and `job`. `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`. */
-export type TaskToPut = {
-  /** 1..200 bytes of UTF-8 without control characters */
-  id: string;
-  /** as a payload, or null */
-  data?: unknown | null;
-  /** "30s" or "@every 30s" for an interval, else a cron expression in UTC: "0 6 * * MON", "@daily" */
-  schedule?: string | TaskSchedule | null;
-  max_failures?: number | null;
-  job?: TaskJob | null;
-};
-/** When a task runs: at an interval (`every`), or by `cron` in a `timezone`. The slots of an interval are multiples since 1970, or counted from `start`. Cron has five fields, or six with seconds first, and may start with `CRON_TZ=Europe/Berlin`. `overlap`: if a run is still in progress, the next one is skipped (the default), waits for its end (at most one does), or runs at the same time. `jitter`: each run starts up to this much later. A run that would start later than `catchup_window` after its slot, because of an outage, is missed. The default is the time to the next slot, at least a minute and at most a day. */
-export type TaskSchedule = {
+/** Create a schedule, or change its settings. A new one requires `job`, and `every` or `cron`. The slots of the interval `every` are multiples since 1970, or counted from `start`. `cron` has five fields, or six with seconds first, and applies in `timezone`, by default UTC. `overlap`: if a run is still in progress, the next one is skipped (the default), waits for its end (at most one does), or runs at the same time. `jitter`: each run starts up to this much later. The slots of a `paused` schedule are not caught up. A run that would start later than `catchup_window` after its slot, because of an outage, is missed. The default is the time to the next slot, at least a minute and at most a day. A setting that is left out stays as it is; null gives it its default. This also holds inside `job`. `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`. */
+export type SetScheduleBody = {
   /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
   every?: string | null;
   /** a time with its zone, as in "2026-03-01T08:00:00Z" */
@@ -1761,11 +1734,14 @@ export type TaskSchedule = {
   /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
   jitter?: string | null;
   paused?: boolean | null;
+  job?: ScheduleJob;
 };
-/** Each slot puts one job into `tube`. The run lasts until this job is done, given up or deleted. The body of the job is the `data` of the task, or else its id. By default, its `name` is that id, and its `retry.max_failures` is `max_failures` of the task, or else that of the tube. A slot is skipped if its job is refused, because of its `key` or a limit. A task that has no job yet requires `tube`. */
-export type TaskJob = {
+/** The job that a schedule puts, with the options of a put. A new schedule requires `tube`. The default of `body` and of `name` is the name of the schedule. A slot is skipped if its job is refused, because of its `key` or a limit. */
+export type ScheduleJob = {
   /** 1..200 bytes of UTF-8 without control characters */
   tube?: string;
+  /** as a payload, or null */
+  body?: unknown | null;
   /** smaller numbers are served first */
   priority?: number | null;
   /** how long a reservation lasts; default: 60s */
@@ -1778,7 +1754,144 @@ export type TaskJob = {
   keep?: string | null;
   /** what the job does, such as a function; lists show it and filter by it */
   name?: string | null;
-  retry?: RetryRule | null;
+  retry?: RetrySettings | null;
+};
+/** The schedule was `created` or `changed`, or it is `unchanged` because it had these settings. */
+export type ScheduleSet = {
+  name: string;
+  result: "changed" | "created" | "unchanged";
+  paused: boolean;
+};
+/** The run was `started` as `job`, `buffered` until the current run ends, or `skipped`. `reason` of a skipped run: `overlap`, or the code with which its job was refused, such as `duplicate_key`. */
+export type ScheduleRan = {
+  name: string;
+  run: "buffered" | "skipped" | "started";
+  /** id of the job */
+  job: number | null;
+  reason: string | null;
+};
+/** One schedule, as in a list, and the `history` of its last attempts, newest first. A node keeps 20 attempts for each of the 1,000 schedules that ran last, in its memory. After a restart, it has those since its last snapshot, and at least the last one. */
+export type ScheduleView = {
+  name: string;
+  state: "delayed" | "failed" | "over" | "paused" | "ready" | "retrying" | "running" | "scheduled";
+  /** milliseconds */
+  every_ms: number | null;
+  start_ms: number | null;
+  cron: string | null;
+  timezone: string | null;
+  overlap: "allow" | "buffer" | "skip";
+  /** milliseconds */
+  catchup_window_ms: number;
+  /** milliseconds */
+  jitter_ms: number;
+  paused: boolean;
+  job: JobTemplate;
+  next_slot_ms: number | null;
+  next_due_ms: number | null;
+  buffered_slot_ms: number | null;
+  runs: Array<RunView>;
+  fired: number;
+  skipped: number;
+  missed: number;
+  failures: number;
+  failing: boolean;
+  last_error: LastError | null;
+  last_run: LastRun | null;
+  history: Array<LastRun>;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
+};
+/** The job that a schedule puts. A `body` or a `name` of null stands for the name of the schedule. */
+export type JobTemplate = {
+  tube: string;
+  /** as a payload, or null */
+  body: unknown;
+  /** smaller numbers are served first */
+  priority: number;
+  ttr_ms: number;
+  /** 1..200 bytes of UTF-8 without control characters */
+  key: string | null;
+  /** 1..200 bytes of UTF-8 without control characters */
+  group: string | null;
+  keep_ms: number | null;
+  /** 1..200 bytes of UTF-8 without control characters */
+  name: string | null;
+  retry: Retry | null;
+};
+/** A job of a schedule that is in progress. `due_at_ms` is its slot, in milliseconds since 1970. `reserved_for_ms` is null unless the job is reserved. */
+export type RunView = {
+  /** id of the job */
+  job: number;
+  state: "delayed" | "failed" | "ready" | "reserved" | "retrying";
+  /** milliseconds */
+  due_at_ms: number;
+  attempts: number;
+  failures: number;
+  /** milliseconds */
+  reserved_for_ms: number | null;
+};
+/** An attempt at a job of a schedule that has ended, at `ended_at_ms` since 1970. `result`: `finished`, `failed`, or the event by which the worker lost the job, such as `released`. `worker`: the name of the worker, or the name or id of its session. */
+export type LastRun = {
+  result: string;
+  worker: string;
+  /** milliseconds */
+  ended_at_ms: number;
+  /** milliseconds */
+  duration_ms: number;
+};
+/** Schedules by name; pass `next` as `after` to get the next page. */
+export type SchedulePage = {
+  schedules: Array<ScheduleSummary>;
+  next?: string | null;
+};
+/** One schedule, with its settings and its `runs` that are in progress, oldest first. `state` is `running` while a worker has its job, and otherwise the state of that job. Without a job, it is `paused`; or `failed`, from the time when a job is given up or refused until the next slot; or `over` if there is no further slot. `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. The default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one. `fired`, `skipped` and `missed` count slots, and `failures` counts the failed attempts since the last success. `failing`: the schedule has a warning because of these, or because it is `failed`. */
+export type ScheduleSummary = {
+  name: string;
+  state: "delayed" | "failed" | "over" | "paused" | "ready" | "retrying" | "running" | "scheduled";
+  /** milliseconds */
+  every_ms: number | null;
+  start_ms: number | null;
+  cron: string | null;
+  timezone: string | null;
+  overlap: "allow" | "buffer" | "skip";
+  /** milliseconds */
+  catchup_window_ms: number;
+  /** milliseconds */
+  jitter_ms: number;
+  paused: boolean;
+  job: JobTemplate;
+  next_slot_ms: number | null;
+  next_due_ms: number | null;
+  buffered_slot_ms: number | null;
+  runs: Array<RunView>;
+  fired: number;
+  skipped: number;
+  missed: number;
+  failures: number;
+  failing: boolean;
+  last_error: LastError | null;
+  last_run: LastRun | null;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
+};
+/** Add or update tasks. `cap` and `give_back` are settings of the pool. A setting that is left out stays as it is; null gives it its default. */
+export type PutTasksBody = {
+  tasks?: Array<TaskToPut>;
+  /** remove all other tasks of the pool, and all other settings of these */
+  replace?: boolean;
+  /** maximum number of tasks per session; 0: only its share */
+  cap?: number | null;
+  /** take tasks away from sessions that are over their share */
+  give_back?: boolean | null;
+};
+/** A task to add or update. After `max_failures` failed attempts, the task is given up until it is run manually or put again; 0: no limit. A `permanent` task is for endless work. It is never finished or given up: it starts again after a backoff of 1s, which doubles up to 1m, and is forgotten after a minute of running. A setting that is left out stays as it is; null gives it its default. */
+export type TaskToPut = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  id: string;
+  /** as a payload, or null */
+  data?: unknown | null;
+  max_failures?: number | null;
+  permanent?: boolean | null;
 };
 /** The number of tasks by what changed; `total` is the number of tasks in the pool now. */
 export type TasksPut = {
@@ -1807,8 +1920,6 @@ export type Work = {
   limit?: number | null;
   /** maximum time to wait; default: do not wait */
   wait?: string | null;
-  /** ids of the tasks that this worker can do; default: all */
-  only?: Array<string> | null;
   /** the `hold` of each revoked grant that the client treats as lost, and has yet to release */
   revoked?: Array<number> | null;
 };
@@ -1820,16 +1931,16 @@ export type Worked = {
   tasks: Array<AssignedTask>;
   given_back: Array<TaskToken>;
 };
-/** A task that the session holds. `slot_ms`: time for which the run was scheduled, in milliseconds since 1970. `attempt` counts from 1. `failures`: number of failed attempts before. */
+/** A task that the session holds. `attempt` counts from 1. `failures`: number of failed attempts before. `permanent`: the cluster starts the task again after any end, and chooses the backoff. */
 export type AssignedTask = {
   id: string;
   /** as a payload, or null */
   data: unknown;
   /** fencing token of the grant */
   token: number;
-  slot_ms: number | null;
   attempt: number;
   failures: number;
+  permanent: boolean;
 };
 /** A task and the token under which it was held. */
 export type TaskToken = {
@@ -1901,47 +2012,16 @@ export type PoolLeft = {
   freed: number;
   left: boolean;
 };
-/** Whether the schedule is paused. */
-export type TaskPaused = {
-  paused: boolean;
-};
-/** The run was started, buffered until the current one ends, or skipped. */
+/** The task was `started`, or `skipped` because it was neither failed nor delayed. */
 export type TaskRan = {
-  run: "buffered" | "skipped" | "started";
+  run: "skipped" | "started";
 };
-/** One task with its runs, oldest first. `holder`, `token` and `held_for_ms` are those of the oldest run that is held, `attempts` and `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in the pool that can do the task. `job`: each run is such a job. */
+/** One task. A `delayed` task is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: a worker has not yet stopped a removed task with the same id. `holder`, `token` and `held_for_ms` are null unless the task is `held`. `attempts` counts its grants, `failures` those that failed. */
 export type TaskView = {
   id: string;
-  state: "blocked" | "delayed" | "failed" | "free" | "held" | "over" | "paused" | "scheduled";
+  state: "blocked" | "delayed" | "failed" | "free" | "held";
   /** as a payload, or null */
   data: unknown;
-  holder: string | null;
-  /** fencing token of the grant */
-  token: number | null;
-  /** milliseconds */
-  held_for_ms: number | null;
-  runs: Array<RunView>;
-  schedule: ScheduleView | null;
-  next_slot_ms: number | null;
-  next_due_ms: number | null;
-  buffered_slot_ms: number | null;
-  fired: number;
-  skipped: number;
-  missed: number;
-  attempts: number;
-  failures: number;
-  max_failures: number;
-  last_error: LastError | null;
-  worker_count: number;
-  last_run: LastRun | null;
-  job: JobTemplate | null;
-  /** its owner; absent if access control was off at its creation */
-  principal?: string;
-};
-/** One run of a task, scheduled for `slot_ms`. A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts` counts the grants, `failures` those that failed. `job`: the run is this job, and has no token. */
-export type RunView = {
-  state: "blocked" | "delayed" | "failed" | "free" | "held";
-  slot_ms: number | null;
   holder: string | null;
   /** fencing token of the grant */
   token: number | null;
@@ -1951,57 +2031,18 @@ export type RunView = {
   delayed_for_ms: number | null;
   attempts: number;
   failures: number;
-  job?: number | null;
+  max_failures: number;
+  permanent: boolean;
+  last_error: LastError | null;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
-/** A schedule, with durations in milliseconds. The default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one. */
-export type ScheduleView = {
-  /** milliseconds */
-  every_ms: number | null;
-  start_ms: number | null;
-  cron: string | null;
-  timezone: string | null;
-  overlap: "allow" | "buffer" | "skip";
-  /** milliseconds */
-  catchup_window_ms: number;
-  /** milliseconds */
-  jitter_ms: number;
-  paused: boolean;
-};
-/** An attempt of a scheduled task that has ended, at `ended_at_ms` since 1970. `result`: `finished`, `failed`, or the event by which the worker lost it, such as `released`. `worker`: the name or id of the session. */
-export type LastRun = {
-  result: string;
-  worker: string;
-  /** milliseconds */
-  ended_at_ms: number;
-  /** milliseconds */
-  duration_ms: number;
-};
-/** The job that each slot of a schedule puts. Its body is the data of the task, or else its id. */
-export type JobTemplate = {
-  tube: string;
-  /** smaller numbers are served first */
-  priority: number;
-  ttr_ms: number;
-  /** 1..200 bytes of UTF-8 without control characters */
-  key: string | null;
-  /** 1..200 bytes of UTF-8 without control characters */
-  group: string | null;
-  keep_ms: number | null;
-  /** 1..200 bytes of UTF-8 without control characters */
-  name: string | null;
-  retry: Retry | null;
-};
-/** The last attempts of a scheduled task, newest first. A node keeps 20 for each of the 1,000 tasks that ran last, in its memory. After a restart, it has those since its last snapshot, and at least the last one. */
-export type TaskHistory = {
-  runs: Array<LastRun>;
-};
-/** One pool with its sessions, in order of joining, and a page of its tasks, by id. `failing`: the ids of the first 20 schedules, of all pages, whose last three attempts have failed. */
+/** One pool with its sessions, in order of joining, and a page of its tasks, by id. `failing`: the ids of the first 20 permanent tasks, of all pages, that keep failing. */
 export type PoolView = {
   pool: string;
   cap: number | null;
   give_back: boolean;
   task_count: number;
-  run_count: number;
   free_count: number;
   delayed_count: number;
   failed_count: number;
@@ -2027,13 +2068,12 @@ export type PoolPage = {
   pools: Array<PoolSummary>;
   next?: string | null;
 };
-/** One pool. Of its `run_count` runs, `free_count` can be assigned now and `delayed_count` later; `failed_count` were given up. Runs that are jobs in progress count in their tube instead. `share` is that of a worker that can do all tasks. */
+/** One pool. Of its `task_count` tasks, `free_count` can be assigned now and `delayed_count` later; `failed_count` were given up. `share` is the number of tasks that each worker may hold. */
 export type PoolSummary = {
   pool: string;
   cap: number | null;
   give_back: boolean;
   task_count: number;
-  run_count: number;
   free_count: number;
   delayed_count: number;
   failed_count: number;
@@ -2876,7 +2916,7 @@ export type SetTubeCommand = {
   rate?: RateRule | null;
   /** how long new jobs stay after they are done or cancelled; default: 0s */
   keep?: string | null;
-  retry?: TubeRetryRule | null;
+  retry?: RetrySettings | null;
   /** whether a failed job stops its group, with a group limit of 1; default: true */
   failed_blocks_group?: boolean | null;
 };
@@ -2886,6 +2926,34 @@ export type PauseTubeCommand = {
   tube: string;
   /** how long; 0 ends the pause */
   for: string;
+};
+/** Create a schedule, or change its settings. */
+export type SetScheduleCommand = {
+  call: "setSchedule";
+  name: string;
+  /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
+  every?: string | null;
+  /** a time with its zone, as in "2026-03-01T08:00:00Z" */
+  start?: string | null;
+  cron?: string | null;
+  timezone?: string | null;
+  overlap?: "allow" | "buffer" | "skip" | null;
+  /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
+  catchup_window?: string | null;
+  /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
+  jitter?: string | null;
+  paused?: boolean | null;
+  job?: ScheduleJob;
+};
+/** Delete a schedule. The jobs that it has put stay in their tube. */
+export type DeleteScheduleCommand = {
+  call: "deleteSchedule";
+  name: string;
+};
+/** Put the job of a schedule now, even if the schedule is paused. `overlap` applies. */
+export type RunScheduleCommand = {
+  call: "runSchedule";
+  name: string;
 };
 /** Put tasks into a pool: add new ones, update existing ones. */
 export type PutTasksCommand = {
@@ -2918,8 +2986,6 @@ export type TakeTasksCommand = {
   session: string;
   /** maximum number of tasks held; 0: get no new ones */
   limit?: number | null;
-  /** ids of the tasks that this worker can do; default: all */
-  only?: Array<string> | null;
   /** the `hold` of each revoked grant that the client treats as lost, and has yet to release */
   revoked?: Array<number> | null;
 };
@@ -2964,19 +3030,7 @@ export type LeavePoolCommand = {
   /** the secret of the session: `session` in the response that opened it */
   session: string;
 };
-/** Pause the schedule of a task; the runs of that time are not caught up. */
-export type PauseTaskCommand = {
-  call: "pauseTask";
-  pool: string;
-  task: string;
-};
-/** Resume the schedule of a task, with the next slot. */
-export type ResumeTaskCommand = {
-  call: "resumeTask";
-  pool: string;
-  task: string;
-};
-/** Run a scheduled task now, or retry a failed one. */
+/** Retry a failed or delayed task now. */
 export type RunTaskCommand = {
   call: "runTask";
   pool: string;
@@ -3006,7 +3060,7 @@ export type DeleteTokenCommand = {
   pause_schedules?: boolean;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
-export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | RotateAdmissionKeyCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | FailJobCommand | TouchJobCommand | CancelJobCommand | CancelJobByKeyCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | RotateAdmissionKeyCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | FailJobCommand | TouchJobCommand | CancelJobCommand | CancelJobByKeyCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | SetScheduleCommand | DeleteScheduleCommand | RunScheduleCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
 export type BadRequestProblem = ProblemDocument & BadRequestReason & {
   code?: "bad_request";
 };
@@ -3262,14 +3316,14 @@ export type JobReservedProblem = ProblemDocument & JobReserved & {
 export type JobNotFoundProblem = ProblemDocument & JobNotFound & {
   code?: "job_not_found";
 };
+export type ScheduleNotFoundProblem = ProblemDocument & ScheduleNotFound & {
+  code?: "schedule_not_found";
+};
 export type PoolNotFoundProblem = ProblemDocument & PoolNotFound & {
   code?: "pool_not_found";
 };
 export type TaskNotFoundProblem = ProblemDocument & TaskNotFound & {
   code?: "task_not_found";
-};
-export type TaskNotScheduledProblem = ProblemDocument & TaskNotScheduled & {
-  code?: "task_not_scheduled";
 };
 export type RoleNotFoundProblem = ProblemDocument & RoleNotFound & {
   code?: "role_not_found";
@@ -3364,9 +3418,9 @@ export interface Problems {
   "not_reserved": NotReservedProblem;
   "job_reserved": JobReservedProblem;
   "job_not_found": JobNotFoundProblem;
+  "schedule_not_found": ScheduleNotFoundProblem;
   "pool_not_found": PoolNotFoundProblem;
   "task_not_found": TaskNotFoundProblem;
-  "task_not_scheduled": TaskNotScheduledProblem;
   "role_not_found": RoleNotFoundProblem;
   "access_token_not_found": AccessTokenNotFoundProblem;
 }
@@ -4242,6 +4296,59 @@ export interface Operations {
     };
     response: TubePage;
   };
+  /** Create a schedule, or change its settings. */
+  setSchedule: {
+    call: "PUT /v1/schedules/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & SetScheduleBody;
+    response: ScheduleSet;
+  };
+  /** Delete a schedule. The jobs that it has put stay in their tube. */
+  deleteSchedule: {
+    call: "DELETE /v1/schedules/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    };
+    response: null;
+  };
+  /** Show a schedule: its settings, when it is due next, and its last runs. */
+  getSchedule: {
+    call: "GET /v1/schedules/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: ScheduleView;
+  };
+  /** Put the job of a schedule now, even if the schedule is paused. `overlap` applies. */
+  runSchedule: {
+    call: "POST /v1/schedules/{name}/run";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    };
+    response: ScheduleRan;
+  };
+  /** List the schedules by name. */
+  listSchedules: {
+    call: "GET /v1/schedules";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: SchedulePage;
+  };
   /** Put tasks into a pool: add new ones, update existing ones. */
   putTasks: {
     call: "PUT /v1/pools/{pool}/tasks";
@@ -4262,7 +4369,7 @@ export interface Operations {
     };
     response: TaskRemoved;
   };
-  /** Show a task: its workers, and when it is due next. */
+  /** Show a task: its state, its worker, and its last error. */
   getTask: {
     call: "GET /v1/pools/{pool}/tasks/{task}";
     request: {
@@ -4344,29 +4451,7 @@ export interface Operations {
     } & LeavePool;
     response: PoolLeft;
   };
-  /** Pause the schedule of a task; the runs of that time are not caught up. */
-  pauseTask: {
-    call: "POST /v1/pools/{pool}/tasks/{task}/pause";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      pool: string;
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      task: string;
-    };
-    response: TaskPaused;
-  };
-  /** Resume the schedule of a task, with the next slot. */
-  resumeTask: {
-    call: "POST /v1/pools/{pool}/tasks/{task}/resume";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      pool: string;
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      task: string;
-    };
-    response: TaskPaused;
-  };
-  /** Run a scheduled task now, or retry a failed one. */
+  /** Retry a failed or delayed task now. */
   runTask: {
     call: "POST /v1/pools/{pool}/tasks/{task}/run";
     request: {
@@ -4376,19 +4461,6 @@ export interface Operations {
       task: string;
     };
     response: TaskRan;
-  };
-  /** List the last runs of a scheduled task that this node has, newest first. */
-  getTaskHistory: {
-    call: "GET /v1/pools/{pool}/tasks/{task}/history";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      pool: string;
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      task: string;
-      /** linearizable: reflects every acknowledged write; stale: the state of this node */
-      consistency?: "linearizable" | "stale";
-    };
-    response: TaskHistory;
   };
   /** List the pools by name. */
   listPools: {
@@ -4542,7 +4614,7 @@ export interface Operations {
     };
     response: Deadlocks;
   };
-  /** List the tubes, pools, locks and other objects that need attention. */
+  /** List the tubes, schedules, locks and other objects that need attention. */
   listWarnings: {
     call: "GET /v1/warnings";
     request: {
@@ -4553,7 +4625,7 @@ export interface Operations {
     };
     response: Warnings;
   };
-  /** List the workers of tubes and pools, with their jobs and runs. */
+  /** List the workers of tubes and pools, with their jobs and tasks. */
   listWorkers: {
     call: "GET /v1/workers";
     request: {
@@ -4742,6 +4814,11 @@ export const routes = {
   getTube: {"call": "GET /v1/tubes/{tube}", "query": ["consistency"]},
   pauseTube: {"call": "PUT /v1/tubes/{tube}/pause", "body": true},
   listTubes: {"call": "GET /v1/tubes", "query": ["prefix", "after", "limit", "consistency"]},
+  setSchedule: {"call": "PUT /v1/schedules/{name}", "body": true},
+  deleteSchedule: {"call": "DELETE /v1/schedules/{name}"},
+  getSchedule: {"call": "GET /v1/schedules/{name}", "query": ["consistency"]},
+  runSchedule: {"call": "POST /v1/schedules/{name}/run"},
+  listSchedules: {"call": "GET /v1/schedules", "query": ["prefix", "after", "limit", "consistency"]},
   putTasks: {"call": "PUT /v1/pools/{pool}/tasks", "body": true},
   deleteTask: {"call": "DELETE /v1/pools/{pool}/tasks/{task}"},
   getTask: {"call": "GET /v1/pools/{pool}/tasks/{task}", "query": ["consistency"]},
@@ -4752,10 +4829,7 @@ export const routes = {
   releaseTasks: {"call": "POST /v1/pools/{pool}/release", "body": true, "urgent": true},
   revokeTasks: {"call": "POST /v1/pools/{name}/revoke", "body": true},
   leavePool: {"call": "POST /v1/pools/{pool}/leave", "body": true, "urgent": true},
-  pauseTask: {"call": "POST /v1/pools/{pool}/tasks/{task}/pause"},
-  resumeTask: {"call": "POST /v1/pools/{pool}/tasks/{task}/resume"},
   runTask: {"call": "POST /v1/pools/{pool}/tasks/{task}/run"},
-  getTaskHistory: {"call": "GET /v1/pools/{pool}/tasks/{task}/history", "query": ["consistency"]},
   listPools: {"call": "GET /v1/pools", "query": ["prefix", "after", "limit", "consistency"]},
   setRole: {"call": "PUT /v1/roles/{role}", "body": true},
   deleteRole: {"call": "DELETE /v1/roles/{role}"},

@@ -1,5 +1,5 @@
 import { createPlatform } from "#platform";
-import type { JobPut, JobSelection, TaskSchedule, TasksPut, WatchEvent } from "./api.js";
+import type { JobPut, JobSelection, TasksPut, WatchEvent } from "./api.js";
 import { ClosedError, LostError, messageOf, UnavailableError } from "./errors.js";
 import type { Held } from "./lease.js";
 import {
@@ -16,6 +16,7 @@ import { checkOptions, checkType } from "./options.js";
 import type { ConnectionOptions } from "./platform/types.js";
 import { putAll } from "./puts.js";
 import { type CallOptions, CLEAN_UP_MS, Connection } from "./rpc/connection.js";
+import { Schedule } from "./schedule.js";
 import { type AttemptOptions, Attempts } from "./services/attempts.js";
 import { elect, type ElectionOptions, type Leader, observe } from "./services/election.js";
 import { runInSession, type RunnerOptions, type Task } from "./services/runner.js";
@@ -88,8 +89,8 @@ export interface TaskDefinition {
   id: string;
   /** A JSON value or bytes. */
   data?: unknown;
-  /** An interval such as `"30s"`, or a cron expression in UTC. Without a schedule, the task runs once. */
-  schedule?: string | TaskSchedule | null;
+  /** The task starts again after any end, with a backoff, and is never given up. Default: false. */
+  permanent?: boolean | null;
 }
 
 /**
@@ -238,6 +239,19 @@ export class Client implements AsyncDisposable {
     );
   }
 
+  /**
+   * Return a schedule, which puts a job whenever it is due. `call("listSchedules", { prefix })` lists them.
+   *
+   * @example
+   * await client.schedule("backup").set({ cron: "0 3 * * *", tube: "cron" });
+   */
+  schedule(name: string): Schedule {
+    checkType("name", name, "string");
+    if (arguments.length > 1)
+      throw new TypeError("schedule takes only a name; pass the settings to its method set");
+    return new Schedule(this, name);
+  }
+
   /** Add tasks to a pool, or change them: a member that is left out stays as it is, and `null` removes it. */
   async putTasks(
     pool: string,
@@ -252,9 +266,9 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Start a runner, which gets a share of the tasks of a pool. If the handler returns, the run is finished. If it
-   * throws, the task is retried later, or given up after `maxFailures`. A task without a schedule may run until it is
-   * stopped: if its signal was aborted, it stays, and runs again. The rest is as for {@link worker}.
+   * Start a runner, which gets a share of the tasks of a pool. If the handler returns, the task is finished; but if
+   * its signal was aborted, the task stays and runs again. If it throws, the task is retried later, or given up after
+   * `maxFailures`. A permanent task starts again after any end. The rest is as for {@link worker}.
    */
   runner<Data = unknown>(pool: string, handler: Handler<Task<Data>>, options: RunnerOptions = {}): Service {
     checkOptions("runner", options);

@@ -25,6 +25,7 @@ export type { Held } from "./lease.js";
 export type { OperationName, RequestOf, ResponseOf } from "./operations.js";
 export { PutIncompleteError } from "./puts.js";
 export type { CallOptions } from "./rpc/connection.js";
+export type { Schedule, ScheduleSettings } from "./schedule.js";
 export type { AttemptOptions } from "./services/attempts.js";
 export type { ElectionOptions, Leader } from "./services/election.js";
 export type { RunnerOptions, Task } from "./services/runner.js";

@@ -36,12 +36,30 @@ const OPTIONS = {
   putMany: { ...job, keys: 1, signal: 1, timeoutMs: 1, token: 1 },
   "retryJobs and purgeJobs": { signal: 1, timeoutMs: 1, token: 1 },
   retry: { maxFailures: 1, delayMs: 1, delayMaxMs: 1 },
+  "a schedule": {
+    cron: 1,
+    timezone: 1,
+    everyMs: 1,
+    start: 1,
+    overlap: 1,
+    catchupWindowMs: 1,
+    jitterMs: 1,
+    paused: 1,
+    tube: 1,
+    body: 1,
+    priority: 1,
+    ttrMs: 1,
+    key: 1,
+    group: 1,
+    keepMs: 1,
+    name: 1,
+    retry: 1,
+  },
   worker,
   runner: {
     ...worker,
     ttlMs: 1,
     name: 1,
-    only: 1,
     retryMs: 1,
     maxFailures: 1,
   },
@@ -71,7 +89,9 @@ export function checkOptions<Options>(of: ListOf<keyof Options>, options: Option
       const advice = meant ? `use ${meant}` : `expected one of: ${known.join(", ")}`;
       throw new TypeError(`unknown option "${name}" of ${of}; ${advice}`);
     }
-    if (name.endsWith("Ms") && value !== undefined && typeof value !== "number")
+    // In settings, null stands for the default.
+    const isAbsent = value === undefined || (value === null && of === "a schedule");
+    if (name.endsWith("Ms") && !isAbsent && typeof value !== "number")
       throw new TypeError(`invalid ${name}: ${String(value)}; expected a number of milliseconds`);
   }
 }

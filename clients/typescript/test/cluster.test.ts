@@ -47,6 +47,27 @@ test("a body that is nested too deeply is refused, and does not close the channe
   await assert.rejects(client.put("deep", body), (error) => isProblem(error, "bad_request"));
 });
 
+test("a schedule changes only the settings that are named", async () => {
+  await using client = new Client(patient);
+  const schedule = client.schedule("a/b");
+  const [body, start] = [{ to: ["ann", { cc: null }] }, new Date("2100-01-01")];
+  const retry = { maxFailures: 3, delayMs: 2000 };
+  await schedule.set({ everyMs: 60_000, start, jitterMs: 5000, tube: "due", body, ttrMs: 9000, retry });
+  await schedule.pause();
+  assert.equal((await schedule.set({ jitterMs: null, ttrMs: null })).paused, true);
+  await schedule.resume();
+  const { paused, start_ms, jitter_ms, job } = await schedule.show();
+  assert.deepEqual(
+    [paused, start_ms, jitter_ms, job.ttr_ms, job.retry?.delay_ms],
+    [false, start.getTime(), 0, 60_000, 2000],
+  );
+  const ran = await schedule.run();
+  assert.deepEqual((await client.call("getJob", { job: ran.job! })).body, body);
+  await assert.rejects(schedule.set({ every: "1h" } as object), /use everyMs/);
+  await schedule.delete();
+  await assert.rejects(schedule.pause(), (error) => isProblem(error, "schedule_not_found"));
+});
+
 test("readers in one session have their own grants, and do not pass a writer", async () => {
   await using client = new Client(patient);
   await using other = new Client(patient);

@@ -156,11 +156,9 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         if (!(error instanceof PutIncompleteError)) throw error;
         return { failed: error.results.flatMap((each, at) => (each instanceof Error ? at : [])) };
       }
-    case "schedule": {
-      const schedule = command.every_ms ? `${command.every_ms}ms` : undefined;
-      return void (await client.putTasks(command.pool, [{ id: command.task, data: command.data, schedule }], {
-        signal,
-      }));
+    case "put_task": {
+      const task = { id: command.task, data: command.data, permanent: command.permanent };
+      return void (await client.putTasks(command.pool, [task], { signal }));
     }
     case "work": {
       const describe = (job: Job) => ({
@@ -177,10 +175,20 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
       );
     }
     case "run": {
-      const options = { concurrency, ttlMs, maxRunMs, retryMs: 100 };
+      const options = {
+        concurrency,
+        ttlMs,
+        maxRunMs,
+        retryMs: command.retry_ms ?? 100,
+        maxFailures: command.max_failures,
+      };
       return start(
         id,
-        client.runner(command.pool, (task) => handle(id, task, { task: task.id, data: task.data }), options),
+        client.runner(
+          command.pool,
+          (task) => handle(id, task, { task: task.id, data: task.data, permanent: task.permanent }),
+          options,
+        ),
       );
     }
     case "elect":

@@ -163,12 +163,14 @@ test("each method refuses unknown options", async () => {
     call: ["listLocks", {}],
     request: ["GET /", undefined],
     putTasks: ["a", []],
+    set: [{}],
   };
-  for (const object of [client, new Session(undefined as never)] as any[]) {
+  assert.throws(() => (client as any).schedule("a", { cron: "@daily" }), /its method set/);
+  for (const object of [client, client.schedule("a"), new Session(undefined as never)] as any[]) {
     for (const [name, { value }] of Object.entries(
       Object.getOwnPropertyDescriptors(Object.getPrototypeOf(object)),
     )) {
-      if (!value || ["constructor", "close"].includes(name)) continue;
+      if (!value || ["constructor", "close", "schedule"].includes(name)) continue;
       const first = required[name] ?? Array(value.length).fill("a");
       await assert.rejects(async () => object[name](...first, { typo: 1 }), /unknown option "typo"/, name);
     }

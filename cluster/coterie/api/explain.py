@@ -16,7 +16,11 @@ from coterie.api.schema.operations import (
 )
 
 PATH_LENGTH_MAX: Final = NAME_BYTES_MAX + 20
-_KINDS: Final = {collection: kind for kind, collection in COLLECTIONS.items() if kind != "session"}
+_KINDS: Final = {
+    collection: kind
+    for kind, collection in COLLECTIONS.items()
+    if kind not in {"session", "schedule"}
+}
 
 
 class BlockerView(msgspec.Struct, frozen=True, omit_defaults=True):

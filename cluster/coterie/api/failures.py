@@ -22,12 +22,12 @@ MESSAGES: Final = {
 }
 """The texts of the errors that the cluster records itself. It stores only their types, so a text can change in any version."""
 
-TASK_MESSAGES: Final = MESSAGES | {
+SCHEDULE_MESSAGES: Final = MESSAGES | {
     "queue_full": "cannot put its job: the limit of jobs, of their bytes, or of tubes is reached; delete some",
     "memory_full": "cannot put its job: the memory of the cluster is full; see coterie status",
     "memory_share_exceeded": "cannot put its job: its principal has used up its memory; see coterie usage",
 }
-"""The same for tasks, with the codes of the refusals that the job of a schedule can get."""
+"""The same for schedules, with the codes of the refusals that their jobs can get."""
 
 SHORTENED: Final = (
     "(this error was shortened to save memory; retry or purge failed jobs to make room)"

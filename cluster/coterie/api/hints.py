@@ -51,6 +51,11 @@ HINTS: Final = {
         "client.room($name).set(rate=100, per='1m')",
         "coterie rooms set $name --rate 100/1m",
     ),
+    "schedule_not_found": Hint(
+        "PUT /v1/schedules/$name",
+        "client.schedule($name).set(cron='0 3 * * *', tube='cron')",
+        "coterie schedules set $name --cron '0 3 * * *' --tube cron",
+    ),
     "semaphore_not_found": Hint(
         "PUT /v1/semaphores/$name",
         "client.semaphore($name).set_limit(3)",

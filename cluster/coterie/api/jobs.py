@@ -64,6 +64,9 @@ from coterie.api.schema.settings import ALL, KEEP, Named, Settings
 HTTP_BODY_BYTES_MAX: Final = 64 * 1024
 """Size of a job's body in the HTTP API."""
 
+PUT_BODY_BYTES_MAX: Final = HTTP_BODY_BYTES_MAX * JSON_PER_BYTE_MAX + 4096
+"""Size of a request with such a body, its escapes and its options."""
+
 SELECTOR_IDS_MAX: Final = 200
 """Ids in the query of a search, which has to fit into a URL."""
 
@@ -172,14 +175,6 @@ class Retry(Value, frozen=True):
 
 
 DEFAULT_RETRY: Final = Retry(25, 1_000, 3_600_000)
-
-
-class ScheduledBy(Value, frozen=True):
-    """The task whose schedule has put the job, for the time `slot_ms`, in milliseconds since 1970."""
-
-    pool: str
-    task: str
-    slot_ms: int
 
 
 class Rate(Value, frozen=True):
@@ -488,7 +483,7 @@ class RetryRule(Body, frozen=True):
     delay_max: RetryDelayMax | None = None
 
 
-class TubeRetryRule(Body, frozen=True):
+class RetrySettings(Body, frozen=True):
     """What happens after a failed attempt.
 
     An attempt fails if the job is released with an `error`, if its `ttr` is exceeded, or if the session of its
@@ -550,7 +545,7 @@ class SetTubeBody(Body, frozen=True):
         ]
         | None
     ) = KEEP
-    retry: TubeRetryRule | None = KEEP
+    retry: RetrySettings | None = KEEP
     failed_blocks_group: (
         Annotated[
             bool,
@@ -955,7 +950,7 @@ class JobView(msgspec.Struct, frozen=True):
     retry: Retry | None = None
     started_at_ms: Ms | None = None
     blocked_by: JobId | None = None
-    schedule: ScheduledBy | None = None
+    schedule: Annotated[str, Meta(description="the schedule that has put the job")] | None = None
     suspect: bool = False
     principal: Owner = msgspec.UNSET
 
@@ -1200,7 +1195,7 @@ OPERATIONS = (
         DuplicateKey,
         QueueFull,
         body=PutJobBody,
-        body_bytes_max=HTTP_BODY_BYTES_MAX * JSON_PER_BYTE_MAX + 4096,
+        body_bytes_max=PUT_BODY_BYTES_MAX,
     ),
     write(
         "POST /v1/tubes/{tube}/reserve",

@@ -84,13 +84,13 @@ OPERATIONS = (
         "GET /v1/warnings",
         Warnings,
         query=(PREFIX,),
-        summary="List the tubes, pools, locks and other objects that need attention.",
+        summary="List the tubes, schedules, locks and other objects that need attention.",
     ),
     read(
         "GET /v1/workers",
         Workers,
         query=(PREFIX,),
-        summary="List the workers of tubes and pools, with their jobs and runs.",
+        summary="List the workers of tubes and pools, with their jobs and tasks.",
     ),
     read(
         "GET /v1/trends",

@@ -30,8 +30,8 @@ class WatchEvent(msgspec.Struct, frozen=True, omit_defaults=True):
     """A change of an object. Later versions may add members, and values of `what`.
 
     `index` is the log position, and `seq` the number of the event in that entry. `what`: such as granted,
-    released, lost, revoked, removed, expired, closed or put. `kind`: such as session, lock, semaphore, ticket, tube or
-    task. The members after `token` depend on these two.
+    released, lost, revoked, removed, expired, closed or put. `kind`: such as session, lock, semaphore, ticket, tube,
+    schedule or task. The members after `token` depend on these two.
     """
 
     index: int

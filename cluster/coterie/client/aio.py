@@ -45,9 +45,11 @@ from coterie.client.rpc.responses import (
     LeaderView,
     LockGranted,
     RevokeStatus,
+    ScheduleSummary,
     TokenChecked,
 )
 from coterie.client.rpc.retry import Policy
+from coterie.client.schedules import AsyncSchedule, list_schedules
 from coterie.client.semaphores import AsyncSemaphore
 from coterie.client.session import AsyncSession
 from coterie.client.tasks import AsyncPool
@@ -371,6 +373,25 @@ class AsyncClient:
             self._connection, tubes, concurrency, max_run_time, handle, on_error, on_lost
         )
 
+    def schedule(self, name: str) -> AsyncSchedule:
+        """Return a schedule, which puts a job whenever it is due.
+
+        Examples:
+            >>> await client.schedule("backup").set(cron="0 3 * * *", tube="cron")
+            ScheduleSet(name='backup', result='created', paused=False)
+        """
+        return AsyncSchedule(self._connection, name)
+
+    async def schedules(self, prefix: str = "") -> list[ScheduleSummary]:
+        """Return all schedules whose names start with `prefix`, sorted by name.
+
+        Examples:
+            >>> created = await client.schedule("shop/backup").set(every="1h", tube="cron")
+            >>> [schedule.name for schedule in await client.schedules("shop/")]
+            ['shop/backup']
+        """
+        return await list_schedules(self._connection, prefix)
+
     def pool(self, name: str) -> AsyncPool:
         """Return a pool of tasks.
 
@@ -401,9 +422,10 @@ class AsyncClient:
             ttl: TTL of its session. If the process dies, other runners get its tasks after this time.
             name: name of its session.
             retry: longest pause before the first retry. It doubles with every failure, up to 5 minutes.
+                For a permanent task, the cluster chooses the pause.
             tick: how often the runner asks for more tasks while it is working.
             max_failures: give a task up after this many failures, or at its own limit if that is lower;
-                None: only at its own limit.
+                None: only at its own limit. A permanent task is never given up.
             max_run_time: time limit of one attempt. The function is then interrupted, and an exception
                 counts as a failure. If it still runs a minute later, `run` raises an error.
             on_error: called with a task and the exception it raised, or with None and an error of the

@@ -1,7 +1,7 @@
 """Pools of tasks. `workers/runner.py` processes them.
 
-pool = client.pool("reports")
-await pool.put([{"id": "weekly", "schedule": {"cron": "0 6 * * 1"}}, {"id": "import 7"}])
+pool = client.pool("imports")
+await pool.put(["orders", {"id": "changes", "permanent": True}])
 """
 
 from __future__ import annotations
@@ -79,8 +79,8 @@ class AsyncPool(BaseObject):
         `replace` is always one request, with at most 1,000 tasks: it takes effect completely, or not at all.
 
         Args:
-            tasks: each is an id, or `{"id", "data"?, "schedule"?}` as in the HTTP API. The data may also
-                be bytes.
+            tasks: each is an id, or `{"id", "data"?, "max_failures"?, "permanent"?}` as in the HTTP API. The
+                data may also be bytes. A permanent task starts again after any end, and is never given up.
             replace: remove all other tasks, and all other settings of these.
             cap: maximum number of tasks of one worker.
             give_back: whether a worker with more than its share loses the tasks that it started last.
@@ -93,9 +93,8 @@ class AsyncPool(BaseObject):
             Indefinite: only the first tasks were put, because a later request has failed. Their number is in the message.
 
         Examples:
-            >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
-            >>> await client.pool("reports").put([{"id": "weekly", "schedule": schedule}])
-            TasksPut(pool='reports', added=1, ...)
+            >>> await client.pool("readers").put([{"id": "partition-0", "permanent": True}])
+            TasksPut(pool='readers', added=1, ...)
         """
         if isinstance(tasks, str | Mapping):
             raise TypeError(f"tasks: {type(tasks).__name__}; pass a list, also for one task")
@@ -126,7 +125,7 @@ class AsyncPool(BaseObject):
             PoolNotFound: the pool does not exist.
 
         Examples:
-            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = await client.pool("reports").put(["sales"])
             >>> await client.pool("reports").show()
             PoolView(...task_count=1, ...)
         """
@@ -139,55 +138,30 @@ class AsyncPool(BaseObject):
             NotFound: the pool or the task does not exist.
 
         Examples:
-            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = await client.pool("reports").put(["sales"])
             >>> await client.pool("reports").task("sales")
-            TaskView(id='sales', state='scheduled', ...)
+            TaskView(id='sales', state='free', ...)
         """
         return await self._connection.send(operations.get_task(self.name, task))
 
     async def run(self, task: str) -> TaskRan:
-        """Run a scheduled task now. Its schedule does not change.
+        """Retry a failed or delayed task now. For a task in another state, `run` of the result is "skipped".
 
         Raises:
             NotFound: the pool or the task does not exist.
 
         Examples:
-            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = await client.pool("reports").put(["sales"])
             >>> await client.pool("reports").run("sales")
-            TaskRan(run='started')
+            TaskRan(run='skipped')
         """
         return await self._connection.send(operations.run_task(self.name, task))
-
-    async def pause(self, task: str) -> None:
-        """Pause a schedule.
-
-        Raises:
-            TaskNotScheduled: the task has no schedule.
-
-        Examples:
-            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
-            >>> await client.pool("reports").pause("sales")
-        """
-        await self._connection.call(operations.pause_task(self.name, task))
-
-    async def resume(self, task: str) -> None:
-        """Resume a paused schedule.
-
-        Raises:
-            TaskNotScheduled: the task has no schedule.
-
-        Examples:
-            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
-            >>> await client.pool("reports").pause("sales")
-            >>> await client.pool("reports").resume("sales")
-        """
-        await self._connection.call(operations.resume_task(self.name, task))
 
     async def remove(self, task: str) -> None:
         """Remove a task.
 
         Examples:
-            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = await client.pool("reports").put(["sales"])
             >>> await client.pool("reports").remove("sales")
         """
         await self._connection.call(operations.delete_task(self.name, task))
@@ -196,7 +170,7 @@ class AsyncPool(BaseObject):
         """Delete the pool with its tasks.
 
         Examples:
-            >>> counts = await client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = await client.pool("reports").put(["sales"])
             >>> await client.pool("reports").delete()
         """
         await self._connection.call(operations.delete_pool(self.name))

@@ -34,8 +34,8 @@ const CHARTS = {
     ["Age of the oldest job", DURATION, [["oldest_ready_ms", "Ready for", "warning"]]],
   ],
   pool: [
-    ["Runs per minute", STEPS, [["finished_per_minute", "Finished", "good"], ["failed_per_minute", "Failed", "bad"], ["missed_per_minute", "Missed", "warning"]]],
-    ["Runs and workers", STEPS, [["free", "Due", "warning"], ["held", "Running", "good"], ["workers", "Workers", "plain"]]],
+    ["Tasks per minute", STEPS, [["finished_per_minute", "Finished", "good"], ["failed_per_minute", "Failed", "bad"]]],
+    ["Tasks and workers", STEPS, [["free", "Free", "warning"], ["held", "Running", "good"], ["workers", "Workers", "plain"]]],
   ],
   room: [
     ["Visitors", NUMBER, [["waiting", "Waiting", "warning"], ["active", "Active", "good"]]],

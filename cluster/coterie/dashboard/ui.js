@@ -3,7 +3,7 @@
 import htm from "htm";
 import { h } from "preact";
 import { useEffect, useRef } from "preact/hooks";
-import { NONE, number, relative, time } from "./format.js";
+import { NONE, number, relative, shorten, time } from "./format.js";
 import { changed, current, href } from "./route.js";
 
 /** @import { ComponentChildren as Content } from "preact" */
@@ -184,15 +184,24 @@ function Filter({ name, label, type }) {
     maxlength="200" onInput=${onInput} />`;
 }
 
+/** @param {Api.LastError} error */
+const errorText = ({ type, message }) => [type, message].filter(Boolean).join(": ");
+
 /**
- * Return the section with the last error of a job or task.
+ * Return the start of an error as a second line in a cell.
+ * @param {Api.LastError} error
+ */
+export const errorLine = (error) => small(shorten(errorText(error), 300));
+
+/**
+ * Return the section with the last error of a job, schedule or task.
  * @param {Api.LastError} error
  * @param {string | null} [traceback]
  */
-export const lastError = ({ type, message, at_ms, worker }, traceback) =>
+export const lastError = (error, traceback) =>
   section(
     "Last error",
-    html`<pre class="card bad">${[type, message].filter(Boolean).join(": ")}</pre>`,
+    html`<pre class="card bad">${errorText(error)}</pre>`,
     traceback && html`<pre class="card">${traceback}</pre>`,
-    hint(`${time(at_ms)}, ${relative(at_ms)}`, worker && `, on ${worker}`),
+    hint(`${time(error.at_ms)}, ${relative(error.at_ms)}`, error.worker && `, on ${error.worker}`),
   );

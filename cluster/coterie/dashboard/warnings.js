@@ -48,7 +48,7 @@ function linked(group, { name, text }) {
  * @returns {[page: string, params: import("./api.js").Params]}
  */
 function pageOf({ kind, reason }, name) {
-  if (["tube", "pool", "lock", "resource", "room"].includes(kind))
+  if (["tube", "schedule", "pool", "lock", "resource", "room"].includes(kind))
     return [kind, { name, state: JOB_STATES[reason] }];
   if (kind === "semaphore") return ["semaphores", { search: name }];
   return [{ token: "tokens", principal: "usage" }[kind] ?? "cluster", {}];

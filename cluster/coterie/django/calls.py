@@ -140,6 +140,6 @@ def as_request(members: dict[str, Any]) -> dict[str, Any]:
         if name.endswith("_ms"):
             request[name.removesuffix("_ms")] = None if value is None else f"{value}ms"
         else:
-            is_nested = isinstance(value, dict) and name != "data"
+            is_nested = isinstance(value, dict) and name != "body"
             request[name] = as_request(value) if is_nested else value
     return request

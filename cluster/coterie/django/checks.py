@@ -13,7 +13,8 @@ import msgspec
 from django.conf import settings
 from django.core import checks
 
-from coterie.api.limits import NAME_BYTES_MAX, TASK_DATA_BYTES_MAX
+from coterie.api.jobs import HTTP_BODY_BYTES_MAX
+from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.schema.fields import TEXT_PATTERN
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.environment import endpoints_and_tls
@@ -21,7 +22,7 @@ from coterie.client.rpc.result_ids import KEY_LENGTH
 from coterie.django.backend import CoterieBackend
 from coterie.django.calls import bind
 from coterie.django.compat import tasks
-from coterie.django.declarations import Item, schedule_for
+from coterie.django.declarations import schedule_for
 from coterie.django.discovery import HINT
 from coterie.django.options import (
     TUBE_HINT,
@@ -120,9 +121,9 @@ def _unreadable(where: str, problem: str) -> Any:
 
 def _check_names(config: Config) -> Iterator[Any]:
     where, tubes = config.where("PREFIX"), [*map(config.tube, config.known_queues)]
-    for name in (*tubes, config.tube(f"{config.alias}.schedules")):
+    for name in (*tubes, config.schedule_prefix):
         if not is_tube_name(name):
-            yield _error(1, where, f"invalid name of a tube or pool: {name!r}", TUBE_HINT)
+            yield _error(1, where, f"invalid name of a tube or schedule: {name!r}", TUBE_HINT)
             return
     most = RESULT_ID_LENGTH_MAX - len(":") - KEY_LENGTH
     if len(tube := max(tubes, key=len)) > most:
@@ -161,7 +162,7 @@ def _check_group(where: str, argument: str | None, candidates: list[Any]) -> Ite
 
 def _check_schedule(config: Config, name: str, schedule: ScheduleOptions) -> Iterator[Any]:
     where = config.where("SCHEDULES", name)
-    most = NAME_BYTES_MAX - len(str(Item("schedule", "")))
+    most = NAME_BYTES_MAX - len(config.schedule_prefix.encode())
     if not (0 < len(name.encode()) <= most and re.fullmatch(TEXT_PATTERN, name)):
         yield _error(1, where, "invalid name", f"use 1 to {most} bytes without control characters")
     if (task := config.tasks.get(schedule.task)) is None:
@@ -171,12 +172,12 @@ def _check_schedule(config: Config, name: str, schedule: ScheduleOptions) -> Ite
         yield from errors
         return
     try:
-        size = len(msgspec.json.encode(schedule_for(config, schedule)["data"]))
+        size = len(msgspec.json.encode(schedule_for(config, schedule)["job"]["body"]))
         bind(task, schedule.args, schedule.kwargs)
     except (TypeError, ValueError) as error:
         hint = f"use JSON values that fit {task.name}{inspect.signature(task.func)}"
         yield _error(6, where, f"invalid ARGS or KWARGS: {error}", hint)
         return
-    if size > TASK_DATA_BYTES_MAX:
-        hint = f"use at most {TASK_DATA_BYTES_MAX} bytes"
+    if size > HTTP_BODY_BYTES_MAX:
+        hint = f"use at most {HTTP_BODY_BYTES_MAX} bytes"
         yield _error(7, where, f"ARGS and KWARGS are too large: {size} bytes", hint)

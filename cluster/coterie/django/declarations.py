@@ -2,7 +2,7 @@
 
 A deployment makes the cluster match the settings. A worker only creates missing items, because its
 settings may be those of an older version. For the same reason, a deployment records the removed items:
-as the ids of the tasks in a second pool, which has no workers.
+as the ids of the tasks in a pool that has no workers.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import msgspec
 from coterie.api.schema.durations import ms_of
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
-from coterie.client.rpc.responses import TaskView
 from coterie.client.sync.client import Client
 from coterie.django.calls import Call, as_request, job_for, optional_ms
 from coterie.django.options import Config, ScheduleOptions
@@ -39,7 +38,7 @@ class Declarations:
 
     def __init__(self, config: Config, client: Client) -> None:
         self._config, self._client = config, client
-        self._schedules = client.pool(config.tube(f"{config.alias}.schedules"))
+        self._lock_name = config.tube(f"{config.alias}.schedules")
         self._removed = client.pool(config.tube(f"{config.alias}.removed"))
         self._declared: dict[Item, Any] = {
             Item("schedule", name): schedule_for(config, schedule)
@@ -66,7 +65,7 @@ class Declarations:
 
     def apply(self) -> dict[Item, str]:
         """Make the cluster match the declarations, and return the changes. A paused schedule stays paused."""
-        with self._client.lock(self._schedules.name):
+        with self._client.lock(self._lock_name):
             changes = self.changes()
             before = self._removed_items()
             removed = (before | set(map(str, changes))) - set(map(str, self._declared))
@@ -94,7 +93,7 @@ class Declarations:
             time.sleep(RETRY_S)
 
     def _create_missing(self) -> None:
-        with self._client.lock(self._schedules.name):
+        with self._client.lock(self._lock_name):
             removed = self._removed_items()
             for item, change in self.changes().items():
                 if change != "create" or str(item) in removed:
@@ -113,15 +112,18 @@ class Declarations:
             tube.configure(**value or _group_limit(None, blocks=None))
         elif item.kind == "rate":
             tube.configure(**value or {"rate": None})
-        elif value is None:
-            self._schedules.remove(item.name)
         else:
-            self._schedules.put([{"id": item.name, **as_request(value)}])
+            name = self._config.schedule_prefix + item.name
+            if value is None:
+                self._client.schedule(name).delete()
+            else:
+                self._client.call(operations.set_schedule(name, **as_request(value)))
 
     def _current(self) -> dict[Item, Any]:
+        prefix = self._config.schedule_prefix
         found: dict[Item, Any] = {
-            Item("schedule", task.id): msgspec.to_builtins(task)
-            for task in self._tasks_of(self._schedules.name)
+            Item("schedule", schedule.name.removeprefix(prefix)): msgspec.to_builtins(schedule)
+            for schedule in self._client.schedules(prefix)
         }
         for queue in self._config.known_queues:
             tube = self._client.tube(self._config.tube(queue)).show()
@@ -134,20 +136,17 @@ class Declarations:
         return found
 
     def _removed_items(self) -> set[str]:
-        return {task.id for task in self._tasks_of(self._removed.name)}
-
-    def _tasks_of(self, pool: str) -> list[TaskView]:
-        tasks: list[TaskView] = []
+        items: set[str] = set()
         after = None
         while True:
-            request = operations.get_pool(pool, after=after)
+            request = operations.get_pool(self._removed.name, after=after)
             try:
                 page = request.decode(self._client.call(request))
             except PoolNotFound:
-                return []
-            tasks += page.tasks
+                return set()
+            items.update(task.id for task in page.tasks)
             if (after := page.next) is None:
-                return tasks
+                return items
 
 
 def scheduled_task(config: Config, schedule: ScheduleOptions) -> Any:
@@ -156,7 +155,7 @@ def scheduled_task(config: Config, schedule: ScheduleOptions) -> Any:
 
 
 def schedule_for(config: Config, schedule: ScheduleOptions) -> dict[str, Any]:
-    """Return a declared schedule with the members of a `TaskView`.
+    """Return a declared schedule with the members of a `ScheduleSummary`.
 
     Raises:
         TypeError, ValueError: an argument is not a JSON value.
@@ -165,15 +164,12 @@ def schedule_for(config: Config, schedule: ScheduleOptions) -> dict[str, Any]:
     body, settings = job_for(config, task, Call(schedule.task, schedule.args, schedule.kwargs))
     cron, zone = schedule.cron_and_zone()
     return {
-        "data": body,
-        "schedule": {
-            "every_ms": optional_ms(schedule.every),
-            "cron": cron,
-            "timezone": zone,
-            "overlap": schedule.overlap,
-            "jitter_ms": optional_ms(schedule.jitter),
-        },
-        "job": {"tube": config.tube(task.queue_name), **settings},
+        "every_ms": optional_ms(schedule.every),
+        "cron": cron,
+        "timezone": zone,
+        "overlap": schedule.overlap,
+        "jitter_ms": optional_ms(schedule.jitter),
+        "job": {"tube": config.tube(task.queue_name), "body": body, **settings},
     }
 
 
@@ -191,7 +187,7 @@ def _matches(declared: Any, current: Any) -> bool:
         return all(
             # Not `==`, for which 1, 1.0 and True are equal.
             repr(value) == repr(current.get(name))
-            if name == "data"
+            if name == "body"
             else _matches(value, current.get(name))
             for name, value in declared.items()
         )

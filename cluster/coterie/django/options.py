@@ -16,9 +16,9 @@ from msgspec import Meta
 
 from coterie.api.jobs import GroupLimit, RateLimit
 from coterie.api.limits import NAME_BYTES_MAX
+from coterie.api.schedules import OverlapRule
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import ms_of
-from coterie.api.tasks import OverlapRule
 from coterie.django.compat import tasks
 from coterie.django.discovery import find_tasks
 from coterie.node.schedules import parse_cron
@@ -193,6 +193,11 @@ class Config:
     def allows(self, queue: str) -> bool:
         """Return whether tasks may use a queue."""
         return not self.queues or queue in self.queues
+
+    @property
+    def schedule_prefix(self) -> str:
+        """The start of the names of its schedules in the cluster, by which a deployment recognizes them."""
+        return self.tube(f"{self.alias}.schedules/")
 
     def tube(self, queue: str) -> str:
         """Return the name of the tube of a queue."""

@@ -720,6 +720,14 @@ class JobNotFound(NotFound):
     job: int
 
 
+class ScheduleNotFound(NotFound):
+    """No such schedule."""
+
+    code = "schedule_not_found"
+    member_names = ("name",)
+    name: str
+
+
 class PoolNotFound(NotFound):
     """No such pool."""
 
@@ -732,15 +740,6 @@ class TaskNotFound(NotFound):
     """No such task."""
 
     code = "task_not_found"
-    member_names = ("pool", "task")
-    pool: str
-    task: str
-
-
-class TaskNotScheduled(KnownRefusal):
-    """The task has no schedule."""
-
-    code = "task_not_scheduled"
     member_names = ("pool", "task")
     pool: str
     task: str
@@ -877,9 +876,9 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         NotReserved,
         JobReserved,
         JobNotFound,
+        ScheduleNotFound,
         PoolNotFound,
         TaskNotFound,
-        TaskNotScheduled,
         RoleNotFound,
         AccessTokenNotFound,
     )

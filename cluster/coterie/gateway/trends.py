@@ -36,12 +36,11 @@ SERIES: Final[Mapping[str, Mapping[str, tuple[str, str]]]] = {
         "failed_per_minute": ("coterie_tube_failed_total", ""),
     },
     "pool": {
-        "free": ("coterie_pool_runs", "free"),
-        "held": ("coterie_pool_runs", "held"),
+        "free": ("coterie_pool_tasks", "free"),
+        "held": ("coterie_pool_tasks", "held"),
         "workers": ("coterie_pool_workers", ""),
         "finished_per_minute": ("coterie_pool_finished_total", ""),
         "failed_per_minute": ("coterie_pool_failed_total", ""),
-        "missed_per_minute": ("coterie_pool_missed_total", ""),
     },
     "room": {
         "waiting": ("coterie_room_waiting", ""),

@@ -56,13 +56,10 @@ class Batches:
         core.budget.spend(ACTION // 2 * command.size)
         if refusal := self._unfit(command) or self._refused(command):
             return refusal
-        core.is_in_atomic_batch, core.limited = True, None
+        core.limited = None
         core.budget.spend(ACTION * len(command.commands))
         outcomes = tuple(map(execute_one, command.commands))
-        core.is_in_atomic_batch, core.limited = False, core.principal
-        for postponed in core.after_batch:
-            postponed()
-        core.after_batch.clear()
+        core.limited = core.principal
         return Batched(outcomes)
 
     def _unfit(self, command: Batch) -> BatchUnfit | None:

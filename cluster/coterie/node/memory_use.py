@@ -29,13 +29,14 @@ _SHOWN_KINDS: Final = {
     "semaphore": "semaphores",
     "ticket": "tickets",
     "tube": "reservations",
-    "task": "runs",
+    "task": "tasks",
     "session": "sessions",
 }
 
 _ADVICE: Final = {
     "jobs": "start workers, or delete jobs with `coterie jobs purge TUBE`",
     "tubes": "start workers, or list the tubes with `coterie jobs tubes`, and purge them",
+    "schedules": "find them with `coterie schedules list`, and delete some",
     "tasks": "find the pools with `coterie tasks list`, and remove tasks",
     "sessions": "find their clients with `coterie sessions list`, and stop them",
     "locks": "find their holders with `coterie locks list`, and stop them",

@@ -461,7 +461,7 @@ class Node:
         if now >= self._sweep_at:
             self._sweep_at = now + settings.sweep_every
             self._sweep(now)
-        if self.leadership.term.clock and replica.machine.tasks.slots:
+        if self.leadership.term.clock and replica.machine.schedules.slots:
             self._scheduler.step(self.leadership.term)
         self.requests.submit_renewals(now)
         if self.requests.has_new:

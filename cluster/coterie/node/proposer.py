@@ -176,7 +176,7 @@ class Proposer:
 
 
 class SlotProposer:
-    """On the leader: computes the next slots that scheduled tasks request, and proposes them."""
+    """On the leader: computes the next slots that schedules request, and proposes them."""
 
     def __init__(
         self,
@@ -199,21 +199,21 @@ class SlotProposer:
         commands are repeated until they are applied. Requests that are still open when no slot is
         in progress are processed again.
         """
-        tasks, pending = self._replica.machine.tasks, self._requests.pending
-        if not tasks.slots:
+        slots, pending = self._replica.machine.schedules.slots, self._requests.pending
+        if not slots:
             return
         now = self._clock()
         until = now + _SLOTS_S_MAX
         if now >= term.slots_again_at and not pending.internal and not term.slots:
             term.slots_again_at = now + _SLOTS_AGAIN_S
             term.slot_revision = 0
-        for wanted in tasks.slot_requests(term.slot_revision, _SLOTS_QUEUED_PER_ROUND):
+        for wanted in slots.requests(term.slot_revision, _SLOTS_QUEUED_PER_ROUND):
             term.slot_revision = wanted.revision
             term.slots.add(wanted.principal, wanted.revision, None)
         most = min(_INTERNAL_MAX, pending.internal + _SLOTS_PER_ROUND)
         while pending.internal < most and now < until and (turn := term.slots.pop()):
             principal, revision, _ = turn
-            for wanted in tasks.slot_requests(revision - 1, 1):
+            for wanted in slots.requests(revision - 1, 1):
                 if wanted.revision == revision:
                     # This node may not know the time zone; another leader may.
                     with suppress(ValueError):

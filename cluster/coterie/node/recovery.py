@@ -176,6 +176,20 @@ def _load(reader: BackupReader, chunks: Iterable[bytes], newest: int | None = No
     return Machine.load(old_backups.converted(rows) if reader.is_old else rows, newest)
 
 
+def conversion_notes(reader: BackupReader, chunks: Iterable[bytes]) -> list[str]:
+    """Read all chunks of a backup. If it is of an earlier version, return what an operator must do after its restore.
+
+    Raises:
+        ValueError: the chunks are not a state.
+    """
+    rest = iter(chunks)
+    # Read the first chunk now, so that the reader knows the format.
+    all_chunks = chain([*islice(rest, 1)], rest)
+    notes = old_backups.notes(snapshot.decode(all_chunks)) if reader.is_old else []
+    deque(rest, maxlen=0)
+    return notes
+
+
 def _invalid(detail: str) -> Refused:
     return Refused(detail, code="backup_invalid", status=409, reason={})
 

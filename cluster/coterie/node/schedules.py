@@ -1,12 +1,12 @@
-"""Schedules: compute the next slot of a task, from an interval or a cron expression.
+"""Schedules: compute the next slot, from an interval or a cron expression.
 
 Time zone rules are data of a node, not of the replicated state. Therefore the leader computes a slot
 and proposes it to the state machine.
 
 A cron expression has five fields, or six with seconds first. Names of months and days, `L`, `LW` and
 `#` are supported, as in cronsim. When daylight saving time starts or ends, the behaviour is that of
-Debian's cron: a task with fixed hours and minutes runs once, also if its time is skipped or repeated;
-a task with `*` in these fields runs by elapsed time. Intervals have no time zone.
+Debian's cron: a schedule with fixed hours and minutes runs once, also if its time is skipped or repeated;
+a schedule with `*` in these fields runs by elapsed time. Intervals have no time zone.
 """
 
 from __future__ import annotations
@@ -24,13 +24,12 @@ from cronsim import CronSim, CronSimError
 from cronsim.cronsim import Field
 
 from coterie.api.limits import CRON_TEXT_MAX, WALL_MS_MAX
-from coterie.api.tasks import (
+from coterie.api.schedules import (
     CATCHUP_MS_LEAST,
     CATCHUP_MS_MOST,
-    SKIP,
-    Schedule,
     SetSlot,
     SlotRequest,
+    Timing,
     default_window_ms,
 )
 
@@ -103,8 +102,8 @@ class NextSlot(NamedTuple):
 
 
 @lru_cache(maxsize=1024)
-def parse_cron(text: str, timezone: str | None = None) -> Schedule:
-    """Return the schedule of a cron expression, in a form that leaders of all versions can compute.
+def parse_cron(text: str, timezone: str | None = None) -> Timing:
+    """Return the timing of a cron expression, in a form that leaders of all versions can compute.
 
     Aliases, `?`, ranges that wrap and the prefix `CRON_TZ=` are replaced.
 
@@ -126,7 +125,7 @@ def parse_cron(text: str, timezone: str | None = None) -> Schedule:
             raise ValueError(f'cron: "{alias}" is unknown; use one of {", ".join(ALIASES)}')
         parts = ALIASES[alias].split()
     try:
-        return Schedule(0, 0, _plain_cron(parts), timezone, SKIP, 0, 0)
+        return Timing(cron=_plain_cron(parts), timezone=timezone)
     except ValueError as error:
         raise ValueError(f'cron: "{text}" is not a valid cron expression: {error}') from None
 
@@ -222,7 +221,7 @@ def _plain_term(term: str, position: int) -> str:
     return ",".join(map(str, values[:: int(found[3] or 1)]))
 
 
-def following(schedule: Schedule, after_ms: int, wall_ms: int) -> NextSlot:
+def following(timing: Timing, after_ms: int, wall_ms: int) -> NextSlot:
     """Return the first slot after `after_ms` that is not too late to run.
 
     Args:
@@ -233,24 +232,23 @@ def following(schedule: Schedule, after_ms: int, wall_ms: int) -> NextSlot:
         ValueError: this node does not know the time zone, or cannot parse the cron expression.
     """
     # With the whole jitter: the state machine decides about slots at the edge when they are due.
-    oldest_ms = wall_ms - schedule.window_ms - schedule.jitter_ms
-    if schedule.every_ms:
-        return _of_interval(schedule, after_ms, oldest_ms)
-    return _of_cron(schedule, after_ms, oldest_ms)
+    oldest_ms = wall_ms - timing.window_ms - timing.jitter_ms
+    if timing.every_ms:
+        return _of_interval(timing, after_ms, oldest_ms)
+    return _of_cron(timing, after_ms, oldest_ms)
 
 
 def answer(wanted: SlotRequest, wall_ms: int) -> SetSlot:
-    """Return the command that sets the next slot of a task.
+    """Return the command that sets the next slot of a schedule.
 
     Raises:
         ValueError: as `following`.
     """
-    slot_ms, missed = following(wanted.schedule, wanted.after_ms, wall_ms)
+    slot_ms, missed = following(wanted.timing, wanted.after_ms, wall_ms)
     jitter_ms = 0 if slot_ms is None else jitter(wanted, slot_ms)
-    window_ms = 0 if slot_ms is None else _own_window_ms(wanted.schedule, slot_ms)
+    window_ms = 0 if slot_ms is None else _own_window_ms(wanted.timing, slot_ms)
     return SetSlot(
-        wanted.pool,
-        wanted.task,
+        wanted.name,
         wanted.revision,
         slot_ms,
         jitter_ms,
@@ -260,63 +258,63 @@ def answer(wanted: SlotRequest, wall_ms: int) -> SetSlot:
     )
 
 
-def _own_window_ms(schedule: Schedule, slot_ms: int) -> int:
+def _own_window_ms(timing: Timing, slot_ms: int) -> int:
     """Return the catch-up window of a slot if the schedule has none: the time to the next slot."""
-    if schedule.window_ms:
+    if timing.window_ms:
         return 0
-    return default_window_ms(next(_cron(schedule, slot_ms), slot_ms + CATCHUP_MS_MOST) - slot_ms)
+    return default_window_ms(next(_cron(timing, slot_ms), slot_ms + CATCHUP_MS_MOST) - slot_ms)
 
 
 def jitter(wanted: SlotRequest, slot_ms: int) -> int:
-    """Return how much later than its slot a task is due: the same for a slot on every node."""
-    most_ms = wanted.schedule.jitter_ms
+    """Return how much later than its slot a schedule is due: the same for a slot on every node."""
+    most_ms = wanted.timing.jitter_ms
     if most_ms == 0:
         return 0
-    name = f"{len(wanted.pool)}/{wanted.pool}/{wanted.task}/{slot_ms}"
+    name = f"{wanted.name}/{slot_ms}"
     digest = hashlib.blake2b(name.encode(), digest_size=8).digest()
     return int.from_bytes(digest, "big") % (most_ms + 1)
 
 
-def _of_interval(schedule: Schedule, after_ms: int, oldest_ms: int) -> NextSlot:
-    every_ms, start_ms = schedule.every_ms, schedule.start_ms
+def _of_interval(timing: Timing, after_ms: int, oldest_ms: int) -> NextSlot:
+    every_ms, start_ms = timing.every_ms, timing.start_ms
     slot_ms = start_ms + max(0, (after_ms - start_ms) // every_ms + 1) * every_ms
     missed = max(0, -((slot_ms - oldest_ms) // every_ms))
     slot_ms += missed * every_ms
     return NextSlot(slot_ms, missed) if slot_ms <= WALL_MS_MAX else NextSlot(None, missed)
 
 
-def _of_cron(schedule: Schedule, after_ms: int, oldest_ms: int) -> NextSlot:
-    missed, slots = 0, _cron(schedule, after_ms)
+def _of_cron(timing: Timing, after_ms: int, oldest_ms: int) -> NextSlot:
+    missed, slots = 0, _cron(timing, after_ms)
     while (slot_ms := next(slots, None)) is not None:
-        if slot_ms + _own_window_ms(schedule, slot_ms) >= oldest_ms:
+        if slot_ms + _own_window_ms(timing, slot_ms) >= oldest_ms:
             break
         missed += 1
         if missed == MISSED_COUNTED_MAX:
-            slots = _cron(schedule, max(slot_ms, _search_start_ms(schedule, oldest_ms)))
+            slots = _cron(timing, max(slot_ms, _search_start_ms(timing, oldest_ms)))
     return NextSlot(slot_ms, min(missed, MISSED_COUNTED_MAX))
 
 
-def _search_start_ms(schedule: Schedule, oldest_ms: int) -> int:
+def _search_start_ms(timing: Timing, oldest_ms: int) -> int:
     """Return a time shortly before the first slot that is not too late to run."""
-    if schedule.catchup_ms:
+    if timing.catchup_ms:
         return oldest_ms - 1
     # The last slot before `oldest_ms` may still be in its own window.
     back_ms = CATCHUP_MS_LEAST
     while (
         back_ms < CATCHUP_MS_MOST
-        and next(_cron(schedule, oldest_ms - back_ms), oldest_ms) >= oldest_ms
+        and next(_cron(timing, oldest_ms - back_ms), oldest_ms) >= oldest_ms
     ):
         back_ms *= 2
     return oldest_ms - back_ms - 1
 
 
-def _cron(schedule: Schedule, after_ms: int) -> Iterator[int]:
+def _cron(timing: Timing, after_ms: int) -> Iterator[int]:
     """Yield the slots of a cron expression after a time, in order."""
-    zone = _zone(schedule.timezone)
+    zone = _zone(timing.timezone)
     try:
         begin = (_EPOCH + timedelta(milliseconds=after_ms)).astimezone(zone)
         last_ms = after_ms
-        for moment in CronSim(schedule.cron, begin):
+        for moment in CronSim(timing.cron, begin):
             slot_ms = (moment.astimezone(UTC) - _EPOCH) // _MS
             if slot_ms > WALL_MS_MAX:
                 return
@@ -326,7 +324,7 @@ def _cron(schedule: Schedule, after_ms: int) -> Iterator[int]:
                 yield slot_ms
     except CronSimError as error:
         raise ValueError(
-            f'cron: "{schedule.cron}" is not a valid cron expression ({error})'
+            f'cron: "{timing.cron}" is not a valid cron expression ({error})'
         ) from None
     except OverflowError:
         return  # After the year 9999.

@@ -343,11 +343,11 @@ class LocalNode:
         return unclaimed
 
     def _answer_schedules(self) -> None:
-        """Compute the next slots of scheduled tasks, as a leader does."""
+        """Compute the next slots of schedules, as a leader does."""
         if self._wall_ahead_ms is None:
             return
         commands: list[Command] = []
-        for wanted in self.machine.tasks.slot_requests(self._slots_asked):
+        for wanted in self.machine.schedules.slots.requests(self._slots_asked):
             self._slots_asked = wanted.revision
             try:
                 commands.append(schedules.answer(wanted, self.wall_ms()))

@@ -19,8 +19,8 @@ class ServedNode:
         flows: cluster time follows real time.
     """
 
-    def __init__(self) -> None:
-        self.node = LocalNode()
+    def __init__(self, wall_ms: int | None = None) -> None:
+        self.node = LocalNode(wall_ms=wall_ms)
         # A slow machine or a debugger is not an overload.
         self.gateway = Gateway(self.node, GatewaySettings(queue_timeout_ms=86_400_000))
         self.flows = True
@@ -41,9 +41,9 @@ class ServedNode:
 
 
 @contextlib.asynccontextmanager
-async def running_node() -> AsyncIterator[ServedNode]:
-    """Run a node until the end of the block."""
-    served = ServedNode()
+async def running_node(wall_ms: int | None = None) -> AsyncIterator[ServedNode]:
+    """Run a node until the end of the block. Schedules become due only if it has a `wall_ms`."""
+    served = ServedNode(wall_ms)
     await served.gateway.start("127.0.0.1", 0)
     flowing = asyncio.create_task(served.flow())
     try:

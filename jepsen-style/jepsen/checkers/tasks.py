@@ -1,19 +1,21 @@
-"""K8: a task has one worker at a time, shares differ by at most one, and slots follow the policy.
+"""K8: a task has one worker at a time, shares differ by at most one, and the slots of schedules follow their policy.
 
-Only runs that workers certainly had, and the contents of reads, are judged.
+Only tasks that workers certainly had, and the contents of reads, are judged.
 
 | f | key | invoke | ok |
 |---|---|---|---|
-| `task.put` | pool | `tasks: [{id, data, schedule: {every_ms, start_ms, overlap, catchup_window_ms}}]`, `give_back`, `cap` | – |
-| `task.work` | pool | `session`, `limit`, `wait_ms` | `share`, `tasks: [{id, token, slot_ms}]`, `given_back: [{id, token}]` |
+| `task.put` | pool | `tasks: [{id, data}]`, `give_back`, `cap` | – |
+| `task.work` | pool | `session`, `limit`, `wait_ms` | `share`, `tasks: [{id, token}]`, `given_back: [{id, token}]` |
 | `task.finish` | pool | `session`, `tasks: [{id, token}]` | `finished: [id]`, `refused` |
 | `task.release` | pool | `session`, `tasks: [{id, token}]` | `released: [id]`, `refused` |
 | `task.leave` | pool | `session` | – |
 | `task.remove` | pool | `id` | – |
-| `task.read` | pool | – | `share`, `sessions: [{session, held, share}]`, `task_count`, `run_count`, `free_count`, `tasks: [{id, state, holder, token, runs: [{slot_ms, holder, token}], fired, skipped, missed, schedule: {every_ms, paused}, next_slot_ms, buffered_slot_ms}]` |
+| `task.read` | pool | – | `share`, `sessions: [{session, held, share}]`, `free_count` |
+| `schedule.set` | schedule | its settings | – |
+| `schedule.read` | schedule | – | `every_ms`, `overlap`, `fired`, `skipped`, `missed`, `next_slot_ms`, `buffered_slot_ms`, `runs: [{job, due_at_ms}]` |
 
 The response of `Work` contains all tasks of the session, not only new ones. A session uses a pool
-from one process at a time. `slot_ms` is wall time of the schedule.
+from one process at a time. Slots are in wall time.
 
 Slots are counted between two reads: the number of started, skipped, missed and buffered slots must
 equal the number of slots from the first read's `next_slot_ms` to the second's, whatever happened to
@@ -23,8 +25,9 @@ with it. Around a fault of wall clocks, a difference of that size is accepted, b
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Iterator, Sequence
+from itertools import filterfalse, pairwise
+from typing import Final
 
 from jepsen.checkers.reading import (
     FOR_EVER_NS,
@@ -50,7 +53,7 @@ STEP_LATE_NS_MOST: Final = 30_000 * MS
 
 
 class Tasks:
-    """K8: one worker for each run, fair shares, and slots according to the schedule."""
+    """K8: one worker for each task, fair shares, and slots according to the schedule."""
 
     name = "K8 tasks"
 
@@ -60,13 +63,11 @@ class Tasks:
         lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
         pools = sorted({call.key for call in made if call.f.startswith("task.")})
-        wrong_clocks = _wrong_clocks(lines)
         holds = 0
         reads = slots = 0
         for pool in pools:
             some = [call for call in made if call.key == pool and call.f.startswith("task.")]
-            schedules = _schedules(some)
-            held = list(_task_holds(pool, some, schedules, lifetimes))
+            held = list(_task_holds(pool, some, lifetimes))
             holds += len(held)
             for one, other in overlaps(held):
                 complaints.add(
@@ -76,37 +77,31 @@ class Tasks:
                     other.call,
                 )
             _done_once(pool, some, complaints)
-            _given(pool, some, schedules, complaints)
+            _given(pool, some, complaints)
             views = [call for call in some if call.f == "task.read" and call.is_ok]
             reads += len(views)
             _reads(pool, views, complaints)
-            slots += _slots(pool, some, views, wrong_clocks, complaints)
+        for name in sorted({call.key for call in made if call.f == "schedule.read"}):
+            some = [call for call in made if call.key == name and call.f.startswith("schedule.")]
+            views = [call for call in some if call.f == "schedule.read" and call.is_ok]
+            views = sorted(filterfalse(is_stale, views), key=lambda call: call.end_ns)
+            reads += len(views)
+            _runs(name, views, complaints)
+            slots += _slots(name, some, views, _wrong_clocks(lines), complaints)
         return complaints.verdict(
-            f"{counted(holds, 'run')} of {counted(len(pools), 'pool')}, {counted(reads, 'read')}, "
+            f"{counted(holds, 'grant')} of {counted(len(pools), 'pool')}, {counted(reads, 'read')}, "
             f"{counted(slots, 'slot')} counted",
             str(rates),
             seen=holds,
         )
 
 
-def _schedules(some: Sequence[Call]) -> dict[str, Mapping[str, Any]]:
-    """Return the schedules of the tasks that have one, from the last put."""
-    return {
-        str(task["id"]): task["schedule"]
-        for call in some
-        if call.f == "task.put"
-        for task in call.value.get("tasks", ())
-        if task.get("schedule")
-    }
-
-
 def _task_holds(
     pool: str,
     some: Sequence[Call],
-    schedules: Mapping[str, Mapping[str, Any]],
     lifetimes: Lifetimes,
 ) -> Iterator[Hold]:
-    """Return the runs, from their responses until their worker may have lost them."""
+    """Return the grants, from their responses until their worker may have lost them."""
     removed: dict[str, list[int]] = {}
     given: dict[tuple[str, int], int] = {}
     works: dict[str, list[Call]] = {}
@@ -135,18 +130,16 @@ def _task_holds(
                 for later in works[call.session]
                 if later.start_ns > call.start_ns and not _still_has(later, token)
             ]
-            allows = schedules.get(id, {}).get("overlap") == "allow"
-            what = ("task", pool, id, str(task.get("slot_ms"))) if allows else ("task", pool, id)
-            yield Hold(what, call.session, token, call, call.end_ns, min(ends))
+            yield Hold(("task", pool, id), call.session, token, call, call.end_ns, min(ends))
 
 
 def _still_has(work: Call, token: int) -> bool:
-    """Return whether a later response shows that the worker still has the run."""
+    """Return whether a later response shows that the worker still has the task."""
     return work.is_ok and any(task["token"] == token for task in work.answer.get("tasks", ()))
 
 
 def _done_once(pool: str, some: Sequence[Call], complaints: Violations) -> None:
-    """A run is finished once, and has no worker afterwards."""
+    """A grant is finished once, and has no worker afterwards."""
     done: dict[tuple[str, int], Call] = {}
     for call in some:
         if call.f != "task.finish" or not call.is_ok:
@@ -177,10 +170,9 @@ def _done_once(pool: str, some: Sequence[Call], complaints: Violations) -> None:
 def _given(
     pool: str,
     some: Sequence[Call],
-    schedules: Mapping[str, Mapping[str, Any]],
     complaints: Violations,
 ) -> None:
-    """Workers only get tasks that were put, slots of the schedule, and new tasks up to their share."""
+    """Workers only get tasks that were put, and new tasks up to their share."""
     puts: dict[str, Call] = {}
     for call in some:
         if call.f == "task.put" and call.may_have_happened:
@@ -207,16 +199,10 @@ def _given(
                 call,
             )
         for task in tasks:
-            id, slot_ms = str(task["id"]), task.get("slot_ms")
+            id = str(task["id"])
             put = puts.get(id)
             if put is None or put.start_ns > call.end_ns:
                 complaints.add(f"task {id!r} of {pool!r} was assigned, but never put", call)
-            every_ms = schedules.get(id, {}).get("every_ms")
-            start_ms = schedules.get(id, {}).get("start_ms") or 0
-            if slot_ms is not None and every_ms and (slot_ms - start_ms) % every_ms:
-                complaints.add(
-                    f"task {id!r} of {pool!r} runs at {slot_ms}, which is not a slot", call
-                )
 
 
 def _is_indefinite(call: Call, some: Sequence[Call]) -> bool:
@@ -231,37 +217,35 @@ def _is_indefinite(call: Call, some: Sequence[Call]) -> bool:
 
 
 def _reads(pool: str, views: Sequence[Call], complaints: Violations) -> None:
-    """The numbers of a read are consistent, and the counters of slots never decrease."""
-    last: dict[str, tuple[Call, Mapping[str, Any]]] = {}
-    for call in sorted(views, key=lambda call: call.end_ns):
-        if is_stale(call):
-            continue
+    """The numbers of a read are consistent."""
+    for call in filterfalse(is_stale, views):
         answer = call.answer
         sessions = answer.get("sessions") or []
         shares = [int(one["share"]) for one in sessions]
         if shares and max(shares) - min(shares) > 1:
             complaints.add(f"shares of {pool!r} differ by more than one: {shares}", call)
-        runs, free = answer.get("run_count"), answer.get("free_count")
-        held = sum(int(one["held"]) for one in sessions)
-        if runs is not None and free is not None and runs != held + free:
-            complaints.add(f"{pool!r} has {runs} runs, {free} free and {held} held", call)
-        if shares and runs is not None and max(shares) > -(-runs // len(shares)):
+        active = answer.get("free_count", 0) + sum(int(one["held"]) for one in sessions)
+        if shares and max(shares) != -(-active // len(shares)):
             complaints.add(
-                f"a share of {pool!r} is {max(shares)}, of {runs} runs for {len(shares)}", call
+                f"a share of {pool!r} is {max(shares)}, of {active} tasks for {len(shares)}", call
             )
-        for task in answer.get("tasks") or ():
-            id = str(task["id"])
-            earlier, before = last.get(id, (call, task))
-            is_after = earlier.end_ns < call.start_ns
-            for count in ("fired", "skipped", "missed"):
-                if is_after and (task.get(count) or 0) < (before.get(count) or 0):
-                    complaints.add(
-                        f"task {id!r} of {pool!r} has {task.get(count)} slots {count}, but had "
-                        f"{before.get(count)}",
-                        earlier,
-                        call,
-                    )
-            last[id] = (call, task)
+
+
+def _runs(name: str, views: Sequence[Call], complaints: Violations) -> None:
+    """Runs are at slots, and overlap only if they may. The counters of slots never decrease."""
+    for call in views:
+        view = call.answer
+        runs = view.get("runs", ())
+        if len(runs) > 1 and view["overlap"] != "allow":
+            complaints.add(f"schedule {name!r} has {len(runs)} runs at the same time", call)
+        if any(run["due_at_ms"] % view["every_ms"] for run in runs):
+            complaints.add(f"schedule {name!r} has a run that is not at a slot: {runs}", call)
+    for earlier, call in pairwise(views):
+        for count in ("fired", "skipped", "missed"):
+            before, after = earlier.answer[count], call.answer[count]
+            if earlier.end_ns < call.start_ns and after < before:
+                text = f"schedule {name!r} has {after} slots {count}, but had {before}"
+                complaints.add(text, earlier, call)
 
 
 def _wrong_clocks(lines: Sequence[Line]) -> list[tuple[int, int]]:
@@ -278,55 +262,37 @@ def _wrong_clocks(lines: Sequence[Line]) -> list[tuple[int, int]]:
 
 
 def _slots(
-    pool: str,
+    name: str,
     some: Sequence[Call],
     views: Sequence[Call],
     wrong_clocks: Sequence[tuple[int, int]],
     complaints: Violations,
 ) -> int:
     """Every slot is counted exactly once. Return the number of slots."""
-    changes: dict[str, list[Call]] = {}
-    for call in some:
-        ids = [str(call.value.get("id"))]
-        if call.f == "task.put":
-            ids = [str(task["id"]) for task in call.value.get("tasks", ())]
-        elif call.f not in {"task.pause", "task.resume", "task.remove", "task.run"}:
-            continue
-        for id in ids:
-            changes.setdefault(id, []).append(call)
+    changes = [call for call in some if call.f == "schedule.set"]
     counted = 0
-    last: dict[str, tuple[Call, int, int]] = {}
-    for call in sorted(views, key=lambda call: call.end_ns):
-        for task in call.answer.get("tasks") or ():
-            id, every_ms = str(task["id"]), (task.get("schedule") or {}).get("every_ms")
-            next_ms = task.get("next_slot_ms")
-            if is_stale(call) or not every_ms or next_ms is None:
-                # The next slot was requested, but is not computed yet.
-                continue
-            count = sum(int(task.get(name) or 0) for name in ("fired", "skipped", "missed"))
-            count += task.get("buffered_slot_ms") is not None
-            if id in last:
-                earlier, before, next_before = last[id]
-                is_after = earlier.end_ns < call.start_ns
-                is_same = not any(
-                    change.end_ns > earlier.start_ns and change.start_ns < call.end_ns
-                    for change in changes.get(id, ())
-                )
-                if not is_after:
-                    continue
-                slots, rest = divmod(next_ms - next_before, every_ms)
-                is_step = abs(count - before - slots) * every_ms >= STEP_MS_LEAST and any(
-                    begin_ns < call.end_ns and earlier.start_ns < end_ns
-                    for begin_ns, end_ns in wrong_clocks
-                )
-                if is_same and not is_step:
-                    counted += slots
-                    if rest or count - before != slots:
-                        complaints.add(
-                            f"task {id!r} of {pool!r} had {slots} slots, but reports "
-                            f"{count - before}",
-                            earlier,
-                            call,
-                        )
-            last[id] = call, count, next_ms
+    # A read has no next slot while the leader computes it.
+    for earlier, call in pairwise(one for one in views if one.answer["next_slot_ms"] is not None):
+        is_changed = any(
+            change.end_ns > earlier.start_ns and change.start_ns < call.end_ns for change in changes
+        )
+        if is_changed or earlier.end_ns >= call.start_ns:
+            continue
+        every_ms, reported = call.answer["every_ms"], _count(call) - _count(earlier)
+        slots, rest = divmod(call.answer["next_slot_ms"] - earlier.answer["next_slot_ms"], every_ms)
+        is_step = abs(reported - slots) * every_ms >= STEP_MS_LEAST and any(
+            begin_ns < call.end_ns and earlier.start_ns < end_ns
+            for begin_ns, end_ns in wrong_clocks
+        )
+        if not is_step:
+            counted += slots
+            if rest or reported != slots:
+                text = f"schedule {name!r} had {slots} slots, but reports {reported}"
+                complaints.add(text, earlier, call)
     return counted
+
+
+def _count(read: Call) -> int:
+    """Return the number of slots that a schedule has accounted for."""
+    count = sum(int(read.answer[name]) for name in ("fired", "skipped", "missed"))
+    return count + (read.answer.get("buffered_slot_ms") is not None)

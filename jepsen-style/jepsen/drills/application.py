@@ -18,7 +18,6 @@ from unittest import mock
 
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
-from coterie.client.workers.runner import AsyncTask
 from coterie.client.workers.service import Service
 from coterie.errors import CoterieError, LockLost
 from jepsen.drills.sites import Balancer, Site
@@ -100,12 +99,9 @@ class Application:
             await admin.room("sale").set(window_size=1_000, window_interval="30s", active_windows=2)
             for number in range(3):
                 await admin.resource("printers").add(f"printer-{number}")
-            each_minute = {"schedule": {"cron": "* * * * *"}}
-            digest = {"id": "digest", "job": {"tube": "mail", "name": "digests"}}
-            await admin.pool("cron").put(
-                [{"id": "report", **each_minute}, {**digest, **each_minute}]
-            )
-        for name in "mail-1", "mail-2", "orders-1", "orders-2", "runner-1", "leader-1", "leader-2":
+            await admin.schedule("digest").set(cron="* * * * *", tube="mail", name="digests")
+            await admin.schedule("report").set(cron="* * * * *", tube="cron", name="reports")
+        for name in "mail-1", "mail-2", "orders-1", "orders-2", "cron-1", "leader-1", "leader-2":
             self.start_service(name)
         self.spawn(self._serve_customers())
 
@@ -128,7 +124,7 @@ class Application:
         task.add_done_callback(on_done)
         return task
 
-    # Workers, the runner and the candidates. Each has its own client, like a process.
+    # Workers and candidates. Each has its own client, like a process.
 
     @property
     def services(self) -> list[str]:
@@ -150,9 +146,6 @@ class Application:
         if role == "leader":
             service = client.election("shop", name=name)
             arguments.append(self._lead)
-        elif role == "runner":
-            service = client.runner("cron")
-            service.task(self._report)
         else:
             service = client.worker(role, handle=partial(self._handle, die), concurrency=4)
 
@@ -200,10 +193,6 @@ class Application:
         self._done.add(job.id)
         if self._put_at.pop(job.id, self.now()) < self.now() - self._period_s - 60:
             self.drained = self.now()
-
-    async def _report(self, task: AsyncTask) -> None:
-        with self._using("reports", "report", task):
-            await self._work("reports", 1)
 
     async def _lead(self, leadership: Any) -> None:
         with self._using("election", "election", leadership):

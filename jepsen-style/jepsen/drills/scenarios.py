@@ -28,7 +28,7 @@ _DAY_S: Final = 24 * _HOUR_S
 
 
 async def deploy(drill: Drill) -> None:
-    """Restart all workers, runners and candidates, one at a time."""
+    """Restart all workers and candidates, one at a time."""
     for name in drill.app.services:
         await drill.app.stop_service(name)
         await asyncio.sleep(2)
@@ -74,15 +74,18 @@ async def database_down(drill: Drill) -> None:
         drill.app.failing = {*MAIL, "orders", "reports"}
         await drill.notice("tube_failing mail", 'tube "mail" keeps failing')
         of_orders = await drill.notice("tube_failing orders", 'tube "orders" keeps failing')
-        of_schedules = await drill.notice("schedule_failing cron", 'pool "cron"', "failing")
-        errors = await drill.follow(of_schedules, "tasks show")
+        of_schedules = await drill.notice(
+            "schedule_failing report", 'schedule "report"', "in a row"
+        )
+        errors = await drill.follow(of_schedules, "schedules show")
         drill.require("says why", "database" in errors, f"the error is not shown: {errors}")
     drill.app.failing = set()
     # An ordered group waits for the backoff of its first job. All other work has to recover without help.
     await drill.follow(of_orders, "jobs retry")
     await asyncio.sleep(20 * 60)
-    # The job of the schedule had an attempt each minute, and so has reached its limit.
-    await drill.follow(await drill.diagnose('tube "mail"', "failed job"), "jobs retry")
+    # The job of each schedule had an attempt each minute, and so has reached its limit.
+    for tube in "mail", "cron":
+        await drill.follow(await drill.diagnose(f'tube "{tube}"', "failed job"), "jobs retry")
 
 
 async def killer_job(drill: Drill) -> None:

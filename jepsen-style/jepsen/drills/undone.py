@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from coterie.machine.primitives.jobs import failures
 from coterie.machine.primitives.jobs.health import Health
-from coterie.machine.primitives.tasks.job_runs import JobRuns
+from coterie.machine.primitives.schedules.runs import Runs
 from jepsen.zoo.bug import Patch, edited, replaced
 
 
@@ -29,7 +29,7 @@ FIXES: Final = {
     ),
     "schedule-backoff": Fix(
         "the next slot of a schedule ends the backoff of its run",
-        partial(replaced, JobRuns, end_backoffs=lambda _runs, _task: None),
+        partial(edited, Runs, "fire", ("job.state == RETRYING", "False")),
         "database-down",
         "recovers",
     ),

@@ -32,7 +32,7 @@ _OPERATORS = (
 
 SHORT_S, LONG_S = 6.0, 25.0
 
-_ON_ONE_NODE = (*workloads.names(), *["jobs", "tasks", workloads.HANDLES] * 2)
+_ON_ONE_NODE = (*workloads.names(), *["jobs", "schedules", "tasks", workloads.HANDLES] * 2)
 """The workloads with the most rules get the most turns."""
 
 _ON_CLUSTERS = (*workloads.names(), workloads.MIXED, workloads.MIXED, workloads.HANDLES)

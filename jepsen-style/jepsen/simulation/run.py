@@ -374,8 +374,8 @@ def _why_not_working(world: World, probes: dict[str, Probe]) -> str | None:
         if seqs := _orphans(host.subject):
             return f"requests {seqs} of {host.name} wait, but their clients have disconnected"
     machine = world.timeline.machine
-    if machine.tasks.slots:
-        return f"{len(machine.tasks.slots)} schedules have no next slot"
+    if machine.schedules.slots:
+        return f"{len(machine.schedules.slots)} schedules have no next slot"
     return "entries have left work undone" if machine.is_behind else None
 
 

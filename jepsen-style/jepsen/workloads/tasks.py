@@ -22,14 +22,15 @@ from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 TTLS_MS: Final = (1_500, 3_000)
 EVERY_MS: Final = 1_000
 CATCHUP_MS: Final = 5_000
+OVERLAPS: Final = ("skip", "buffer", "allow")
 OPEN_TASKS: Final = 8
-"""Approximate number of tasks without a schedule that are waiting."""
+"""Approximate number of tasks that are waiting."""
 
 DRAIN_TURNS_MAX: Final = 100
 
 
 class Tasks(Workload):
-    """One client that puts tasks, some workers, and one that reads the pool."""
+    """One client that puts tasks, some workers, one that does the jobs of schedules, and one that reads."""
 
     name = "tasks"
     clients = 4
@@ -42,29 +43,21 @@ class Tasks(Workload):
         return [TasksChecker(), Tokens(), Sessions(), Durability()]
 
     async def prepare(self, arena: Arena) -> None:
-        """Put the scheduled tasks: one for each overlap policy."""
+        """Create the pool, and a schedule for each overlap policy."""
         async with self.links(arena) as links:
-            client = links.client(0, f"{self.name}/prepare")
-            tasks = [
-                {
-                    "id": f"every-{overlap}",
-                    "data": overlap,
-                    "schedule": {
-                        "every_ms": EVERY_MS,
-                        "overlap": overlap,
-                        "catchup_window_ms": CATCHUP_MS,
-                    },
-                }
-                for overlap in ("skip", "buffer", "allow")
-            ]
-            await call(
-                client,
-                "task.put",
-                self.unique(arena),
-                retry_s=SETTLE_S,
-                tasks=tasks,
-                give_back=True,
-            )
+            client, name = links.client(0, f"{self.name}/prepare"), self.unique(arena)
+            await call(client, "task.put", name, retry_s=SETTLE_S, tasks=[], give_back=True)
+            for overlap in OVERLAPS:
+                await call(
+                    client,
+                    "schedule.set",
+                    f"{name}-{overlap}",
+                    retry_s=SETTLE_S,
+                    every_ms=EVERY_MS,
+                    overlap=overlap,
+                    catchup_window_ms=CATCHUP_MS,
+                    job={"tube": f"{name}-cron", "ttr": "3s"},
+                )
 
     def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         yield self._feed(links.client(0, f"{self.name}/feeder"))
@@ -73,16 +66,18 @@ class Tasks(Workload):
             kept = self.session(client, client.rng.choice(TTLS_MS))
             yield self._work(client, kept)
             yield kept.keep()
+        yield self._do_jobs(links.client(2, f"{self.name}/cron"))
         yield self._read(links.client(1, f"{self.name}/look"))
 
     async def settle(self, arena: Arena) -> None:
-        """Remove the schedules, finish the remaining tasks, read the pool."""
+        """Pause the schedules, finish the remaining tasks, read the pool."""
         async with self.links(arena) as links:
             client, pool = links.client(0, f"{self.name}/settle"), self.unique(arena)
             await self.close_sessions(client)
             await call(client, "task.read", pool, retry_s=SETTLE_S)
-            for overlap in ("skip", "buffer", "allow"):
-                await call(client, "task.remove", pool, retry_s=SETTLE_S, id=f"every-{overlap}")
+            for name in (f"{pool}-{overlap}" for overlap in OVERLAPS):
+                await call(client, "schedule.read", name, retry_s=SETTLE_S)
+                await call(client, "schedule.set", name, retry_s=SETTLE_S, paused=True)
             kept = self.session(client, 60_000)
             for _ in range(DRAIN_TURNS_MAX):
                 session = await kept.open()
@@ -156,6 +151,17 @@ class Tasks(Workload):
                 self._open.difference_update(reply.body["finished"])
             await kept.learn(reply)
 
-    async def _read(self, client: Client) -> None:
+    async def _do_jobs(self, client: Client) -> None:
+        """Finish most jobs of the schedules. The others block their schedule until their TTR ends."""
+        tube = f"{self.unique(client.arena)}-cron"
         while await self.pause(client):
-            await call(client, "task.read", self.unique(client.arena))
+            reply = await call(client, "schedule.reserve", tube, retry_s=RETRY_S, wait_ms=400)
+            for job in reply.body["jobs"] if reply.is_ok and client.rng.random() < 0.8 else ():
+                done = {"job": job["job"], "token": job["token"]}
+                await call(client, "schedule.finish", tube, retry_s=RETRY_S, **done)
+
+    async def _read(self, client: Client) -> None:
+        name = self.unique(client.arena)
+        while await self.pause(client):
+            await call(client, "task.read", name)
+            await call(client, "schedule.read", f"{name}-{client.rng.choice(OVERLAPS)}")

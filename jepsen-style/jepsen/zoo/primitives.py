@@ -1,4 +1,4 @@
-"""Planted bugs in single primitives: locks, semaphores, tickets, fifos, rooms, jobs, tasks,
+"""Planted bugs in single primitives: locks, semaphores, tickets, fifos, rooms, jobs, schedules, tasks,
 batches.
 
 The workload of the primitive must find them.
@@ -31,10 +31,11 @@ from coterie.machine.primitives.locks.records import Lock, LockTable
 from coterie.machine.primitives.rooms.gate import Gate
 from coterie.machine.primitives.rooms.room import Room, WindowStep, WindowTimer
 from coterie.machine.primitives.rooms.rooms import Rooms
+from coterie.machine.primitives.schedules.records import Slot
+from coterie.machine.primitives.schedules.slots import Slots
 from coterie.machine.primitives.semaphores import Semaphore, Semaphores
 from coterie.machine.primitives.tasks import tasks as tasks_module
-from coterie.machine.primitives.tasks.pools import PoolWorker, Run, Slot, Task, TaskPool
-from coterie.machine.primitives.tasks.slots import Slots
+from coterie.machine.primitives.tasks.pools import PoolWorker, Task, TaskPool
 from coterie.machine.primitives.tasks.stopping import PendingStops
 from coterie.machine.primitives.tasks.tasks import Tasks
 from coterie.machine.primitives.tickets.resources import ClaimQueueEntry, Resource, Ticket
@@ -406,7 +407,7 @@ def _retry_ignores_keys() -> Off:
 def _two_jobs_per_slot() -> Off:
     """A slot of a schedule puts its job twice."""
     put_for = Jobs.put_for
-    return replaced(Jobs, put_for=lambda *arguments: put_for(*arguments) or put_for(*arguments))
+    return replaced(Jobs, put_for=lambda *arguments: put_for(*arguments) and put_for(*arguments))
 
 
 def _dead_keep_jobs() -> Off:
@@ -430,9 +431,8 @@ def _any_task_token() -> Off:
 def _unfair() -> Off:
     """The first worker gets all tasks."""
 
-    def all_there_is(pool: TaskPool, worker: PoolWorker, room: int) -> list[Run]:
-        free = [pool.runs[number] for number in pool.free]
-        return [run for run in free if worker.can_do(run)][:room]
+    def all_there_is(pool: TaskPool, worker: PoolWorker, room: int) -> list[Task]:
+        return [pool.by_number[number] for number in pool.free][:room]
 
     return replaced(TaskPool, next_for=all_there_is)
 
@@ -465,6 +465,9 @@ def _new_data_finished() -> Off:
     return replaced(Task, is_renewed=property(lambda _: False, lambda *_: None))
 
 
+# Schedules.
+
+
 def _slots_wait_for_the_wrong_time() -> Off:
     """Slots computed by a clock that was far ahead are kept when it is corrected."""
     return replaced(Slots, is_ahead_of=lambda *_: False)
@@ -494,13 +497,12 @@ def _late_slots_run() -> Off:
 
 
 def _slots_twice() -> Off:
-    """A task forgets its last slot, which is then started twice."""
+    """A schedule forgets its last slot, which is then started twice."""
     due = Slots.due
 
     def amnesiac(self: Slots, slot: Slot) -> None:
         due(self, slot)
-        assert slot.task.timing is not None
-        slot.task.timing.after_ms -= 5_000
+        slot.schedule.after_ms -= 5_000
 
     return replaced(Slots, due=amnesiac)
 
@@ -824,7 +826,7 @@ PLANTS: Final = (
         "a slot of a schedule puts two jobs",
         "jobs",
         _two_jobs_per_slot,
-        Simulated(frozenset({"one job per slot"}), "mixed", "jobs,tasks", seconds=_SECONDS),
+        Simulated(frozenset({"one job per slot"}), "mixed", "jobs,schedules", seconds=_SECONDS),
     ),
     Plant(
         "jobs-orphan",
@@ -881,30 +883,30 @@ PLANTS: Final = (
     Plant(
         "slots-clock",
         "schedules stop after the wall clock was ahead for a few seconds",
-        "tasks",
+        "schedules",
         _slots_wait_for_the_wrong_time,
-        Simulated(frozenset({"schedules go on"}), "mixed", "tasks", seconds=_SECONDS),
+        Simulated(frozenset({"schedules go on"}), "mixed", "schedules", seconds=_SECONDS),
     ),
     Plant(
         "slots-missed",
         "a slot is skipped without being counted",
-        "tasks",
+        "schedules",
         _slots_left_out,
-        Simulated(frozenset({"slots"}), "mixed", "tasks", seconds=_SECONDS),
+        Simulated(frozenset({"slots"}), "mixed", "schedules", seconds=_SECONDS),
         Real(frozenset({"K8 tasks"}), "tasks", "none", 8.0),
     ),
     Plant(
         "slots-late",
         "a slot runs after its catch-up window",
-        "tasks",
+        "schedules",
         _late_slots_run,
-        Simulated(frozenset({"slots"}), "mixed", "tasks", seconds=_SECONDS),
+        Simulated(frozenset({"slots"}), "mixed", "schedules", seconds=_SECONDS),
     ),
     Plant(
         "slots-twice",
         "a slot is fired twice",
-        "tasks",
+        "schedules",
         _slots_twice,
-        Simulated(frozenset({"slots"}), "mixed", "tasks", seconds=_SECONDS),
+        Simulated(frozenset({"slots"}), "mixed", "schedules", seconds=_SECONDS),
     ),
 )

@@ -56,11 +56,11 @@ def test_a_room_is_set_up_in_the_words_of_a_shop(shell: Shell) -> None:
             {"cap": 1, "give_back": False},
         ),
         (
-            "tasks schedule x t",
-            "--every 1h --data a --tube b",
-            "--jitter 1s --unset tube",
-            "tasks task x t",
-            {"data": "a", "job": None, "state": "scheduled"},
+            "schedules set x",
+            "--every 1h --tube b --overlap allow --jitter 1s",
+            "--body a --unset jitter",
+            "schedules show x",
+            {"every_ms": 3_600_000, "overlap": "allow", "jitter_ms": 0},
         ),
         (
             "resources issue x t --permanent",
@@ -92,14 +92,39 @@ def test_the_period_of_a_rate_is_changed_alone(shell: Shell) -> None:
 
 
 def test_the_job_of_a_schedule_keeps_its_tube(shell: Shell) -> None:
-    schedule = "coterie tasks schedule x t"
+    schedule = "coterie schedules set x"
     ran = shell.line(f"{schedule} --every 1h --job-key k")
     assert (ran.code, "job.tube: is missing" in ran.err) == (2, True), ran
-    for options in ("--every 1h --tube b --job-key k", "--job-keep 1s", "--unset job-key"):
+    for options in (
+        "--every 1h --tube b --job-key k --job-name n --retry-delay 2s",
+        "--keep 1s --priority 0 --group g --ttr 5s",
+        "--unset job-key",
+    ):
         assert shell.line(f"{schedule} {options}").code == 0
-    assert shell.line(f"{schedule} --unset tube --job-key k").code == 2
-    job = json.loads(shell.line("coterie tasks task x t -o json").out)["job"]
-    assert (job["tube"], job["keep_ms"], job["key"]) == ("b", 1_000, None)
+    for options in ("--unset tube", "--every 1h --cron @daily", "--unset retry --max-failures 1"):
+        assert shell.line(f"{schedule} {options}").code == 2
+    job = json.loads(shell.line("coterie schedules show x -o json").out)["job"]
+    assert (job["tube"], job["keep_ms"], job["key"], job["name"]) == ("b", 1_000, None, "n")
+    assert (job["group"], job["ttr_ms"], job["retry"]["delay_ms"]) == ("g", 5_000, 2_000)
+
+
+def test_a_schedule_stays_paused_until_it_is_resumed(shell: Shell) -> None:
+    assert shell.line("coterie schedules pause x").code == 3
+    for words, is_paused in (
+        ("set x --every 1h --tube b --paused", True),
+        ("resume x", False),
+        ("pause x", True),
+        ("set x --every 2h", True),
+    ):
+        ran = shell.line(f"coterie schedules {words}")
+        assert (ran.out.split()[-1] == "yes", "next runs" in ran.err) == (is_paused, not is_paused)
+
+
+def test_a_task_stays_permanent_until_that_is_changed(shell: Shell) -> None:
+    for options, expected in (("--permanent", True), ("--data a", True), ("--no-permanent", False)):
+        assert shell.line(f"coterie tasks put x t {options}").code == 0
+        assert json.loads(shell.line("coterie tasks task x t -o json").out)["permanent"] is expected
+    assert shell.run("tasks", "put", "x", "--file", "-", "--permanent", stdin=b"[]").code == 2
 
 
 def test_a_size_has_a_unit(shell: Shell) -> None:

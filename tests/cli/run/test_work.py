@@ -80,17 +80,18 @@ def test_a_json_body_is_passed_as_json(shell: Shell) -> None:
 
 
 def test_payloads_can_be_given_as_json(shell: Shell) -> None:
-    """For jobs, tasks and tickets. Invalid JSON puts no job."""
+    """For jobs, schedules, tasks and tickets. Invalid JSON puts no job."""
     assert shell.run("jobs", "put", "mail", "--json", "1", "{").code == 2
     shell.run("jobs", "put", "mail", "--json", "--lines", stdin=b'{"to": "ann"}\nfalse\n"1"\n')
     data = ("--json", "--data", "[1]")
     shell.run("tasks", "put", "reports", "once", *data)
-    shell.run("tasks", "schedule", "reports", "daily", "--every", "1d", *data)
+    shell.line("coterie schedules set daily --every 1d --tube cron --json --body [1]")
     with Client(shell.endpoint) as client, client.session() as session:
         shell.run("resources", "issue", "gpus", "a", "--session", session.secret, *data)
         bodies = [job.body for job in client.tube("mail").reserve(limit=9)]
         assert bodies == [{"to": "ann"}, False, "1"]
-        assert [client.pool("reports").task(id).data for id in ("once", "daily")] == [[1], [1]]
+        assert client.pool("reports").task("once").data == [1]
+        assert client.schedule("daily").show().job.body == [1]
         with session.claim("gpus") as claim:
             assert claim.data == [1]
 
@@ -460,11 +461,18 @@ def test_a_failed_task_is_retried_later(shell: Shell) -> None:
     assert '"type": "CommandFailed"' in shown.out
 
 
-def test_a_worker_can_run_selected_tasks_only(shell: Shell) -> None:
-    """With --only."""
-    shell.run("tasks", "put", "reports", "one", "two", "three")
-    words = ("--only", "two", "--count", "1", "--", "sh", "-c", 'echo "$COTERIE_TASK"')
-    assert run(*work_tasks(shell, *words))[:2] == (0, "two\n")
+@pytest.mark.parametrize("script", ["true", "false", "sleep 600 > /dev/null 2>&1 &"])
+@pytest.mark.long
+def test_a_permanent_task_starts_again_after_any_end(shell: Shell, script: str) -> None:
+    """The last script leaves a process behind, for which another task is given up."""
+    shell.run("tasks", "put", "reports", "one", "--permanent")
+    words = ("--count", "1", "--max-failures", "1", "--retry", "1h", "--max-run-time", "2s")
+    with Client(shell.endpoint) as client:
+        pool = client.pool("reports")
+        for backoff_ms in (1_000, 2_000):
+            code, out, err = run(*work_tasks(shell, *words, "--", "sh", "-c", f"echo go; {script}"))
+            assert (code, out, "given up" in err) == (0, "go\n", False)
+            assert (pool.task("one").delayed_for_ms, pool.run("one").run) == (backoff_ms, "started")
 
 
 def test_without_a_command_it_requests_tasks_once(shell: Shell) -> None:

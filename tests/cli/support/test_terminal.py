@@ -8,6 +8,7 @@ import re
 import subprocess
 import sys
 import termios
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -61,7 +62,7 @@ def test_holders_are_shown_by_name(shell: Shell) -> None:
         "jobs reserve mail",
         "tasks put reports import-7",
         "tasks work reports",
-        "tasks schedule reports beat --every 1h",
+        "tasks put reports changes --permanent",
     ):
         assert shell.line(f"coterie {line}").code == 0
     for line in (
@@ -73,7 +74,7 @@ def test_holders_are_shown_by_name(shell: Shell) -> None:
     ):
         assert WORKER in shell.line(f"coterie {line}").out, line
     tasks = shell.line("coterie tasks show reports -o table").out.partition("tasks:\n")[2]
-    assert re.match(r"ID +STATE +SCHEDULE +FAILURES +WORKER\nbeat +scheduled +every 1h", tasks)
+    assert re.match(r"ID +STATE +PERMANENT +FAILURES +WORKER\nchanges +free +yes", tasks)
 
 
 def test_a_session_is_named_after_the_caller(shell: Shell) -> None:
@@ -86,8 +87,38 @@ def test_a_session_is_named_after_the_caller(shell: Shell) -> None:
 
 def test_a_schedule_shows_its_next_runs(shell: Shell) -> None:
     """In its time zone."""
-    ran = shell.line('coterie tasks schedule a b --cron "CRON_TZ=Asia/Tokyo 30 2 ? * SAT-SUN"')
+    ran = shell.line(
+        'coterie schedules set a --tube b --cron "CRON_TZ=Asia/Tokyo 30 2 ? * SAT-SUN"'
+    )
     assert len(set(re.findall(r"(?:Sat|Sun) \S+ 02:30:00 JST", ran.err))) == 3
+
+
+@pytest.fixture
+def shell_in_2026(tmp_path: Path) -> Iterator[Shell]:
+    """Yield a shell whose cluster has a wall clock, without which no schedule has a next run."""
+    with serving(wall_ms=1_767_225_600_000) as endpoint:
+        yield Shell(endpoint, tmp_path)
+
+
+def test_schedules_are_shown_with_their_last_results(shell_in_2026: Shell) -> None:
+    shell = shell_in_2026
+    for line in (
+        "schedules set backup --cron '0 3 1 1 *' --timezone Asia/Tokyo --tube cron",
+        "schedules set backup --json --body '{\"limit_ms\": 5000}'",
+        "schedules set refresh --every 90s --tube caches --paused",
+        "schedules run backup",
+        "jobs work cron --count 1 -- true",
+    ):
+        assert shell.line(f"coterie {line}").code == 0, line
+    table = shell.line("coterie schedules list -o table").out
+    assert [re.split("  +", line) for line in table.splitlines()] == [
+        ["NAME", "WHEN", "TUBE", "STATE", "NEXT RUN", "LAST RESULT"],
+        ["backup", "0 3 1 1 * Asia/Tokyo", "cron", "scheduled", "2026-12-31 18:00:00Z", "finished"],
+        ["refresh", "every 90s", "caches", "paused", "-", "-"],
+    ]
+    shown = shell.line("coterie schedules show backup -o table").out
+    assert re.search(r"history:\nRESULT +WORKER +ENDED AT +DURATION\nfinished", shown)
+    assert re.search(r"job.body.limit_ms: +5000\n", shown), "a body is shown as it is"
 
 
 def in_terminal(shell: Shell, script: str) -> str:

@@ -229,9 +229,8 @@ class Rival:
             await tube.put_many(["old address", "new address"], group="ann", ttr=TTL_S)
         elif self._kind == "runner":
             await pool.put(["x"])
-        elif self._kind == "schedule":
-            await pool.put([{"id": "x", "schedule": {"cron": "0 0 29 2 *"}}])
-            await pool.run("x")
+        elif self._kind == "permanent":
+            await pool.put([{"id": "x", "permanent": True}])
 
     async def revoke(self, *, force: bool) -> None:
         if self._kind == "worker":
@@ -256,7 +255,7 @@ class Rival:
                 assert (await client.tube("x").job(1)).state == "done", "the group is out of order"
                 return "done"
         else:
-            if all(task.state == "scheduled" for task in (await client.pool("x").show()).tasks):
+            if not (await client.pool("x").show()).task_count:
                 return "done"
             async with client.session() as session:
                 request = operations.take_tasks("x", session=session.secret, limit=1)

@@ -27,7 +27,7 @@ from coterie.testing.served_node import ServedNode
 from tests.client.workers.stopping import GRACE_S, LIMIT_S, TTL_S, Function, Program, Rival
 from tests.polling import until
 
-KINDS = ("worker", "runner", "schedule", "election")
+KINDS = ("worker", "runner", "permanent", "election")
 FORMS = ("coroutine", "lambda", "thread", "sync")
 # "is slow" and "hangs" outlast every time for which the SDK waits.
 ENDINGS = ("reraises", "returns", "reads state", "skips a write", "fails", "is slow", "hangs")
@@ -89,14 +89,14 @@ class Case(NamedTuple):
             return False
         has_token = self.form in {"coroutine", "lambda"} and not self.is_lost
         is_complete = self.ending == "returns" or (self.ending == "skips a write" and has_token)
-        return self.reason is None or (is_complete and self.kind != "runner")
+        return self.reason is None or (is_complete and self.kind == "worker")
 
     def outcomes(self, *, is_handed_over: bool) -> set[str]:
         """Return the permitted results of `Rival.outcome`."""
         if self.kind == "election":
             return {"again"}
         if self.has_result and not is_handed_over and not self.has("force"):
-            return {"done"}
+            return {"again" if self.kind == "permanent" else "done"}
         if self.is_lost:
             # The cluster decides.
             return {"again", "failed"}

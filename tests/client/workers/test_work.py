@@ -20,6 +20,7 @@ from coterie.client.locks import AsyncCandidacy
 from coterie.client.rpc import connection
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, Response
+from coterie.client.workers.retries import MAX_FAILURES
 from coterie.client.workers.runner import AsyncTask
 from coterie.errors import BadRequest, ClientClosed, LockLost, Timeout
 from coterie.testing.served_node import ServedNode
@@ -500,25 +501,35 @@ class TestRunner:
         await idle.run()
         assert (await client.pool("p").show()).task_count == 0
 
-    async def test_a_runner_only_gets_tasks_that_it_has_functions_for(
-        self, client: AsyncClient
+    async def test_a_permanent_task_has_no_limit_and_the_backoff_of_the_cluster(
+        self, client: AsyncClient, served: ServedNode, caplog: pytest.LogCaptureFixture
     ) -> None:
-        """Two runners have functions for different tasks."""
-        await client.pool("p").put(["a", "b"])
-        done: list[str] = []
+        """It also starts with more failures than the default limit of a runner."""
+        served.flows = False
+        pool, count = client.pool("p"), MAX_FAILURES + 2
+        await pool.put([{"id": "a", "permanent": True}])
+        runner = client.runner("p", concurrency=2, retry="1h", tick="1ms")
+        seen: list[tuple[bool, int]] = []
 
-        def runner_of(name: str) -> Any:
-            runner = client.runner("p", name=name)
-
-            @runner.task(name)
-            async def do(task: AsyncTask) -> None:
-                done.append(f"{name} did {task.id}")
+        @runner.task
+        async def do(task: AsyncTask) -> None:
+            seen.append((task.permanent, task.failures))
+            if len(seen) == count:
                 runner.stop()
+            raise ValueError("never")
 
-            return runner
+        def released() -> list[ReleaseTasks]:
+            return [each for each in served.node.taken if isinstance(each, ReleaseTasks)]
 
-        await asyncio.gather(*(runner_of(name).run() for name in ("b", "a")))
-        assert sorted(done) == ["a did a", "b did b"]
+        running = asyncio.create_task(runner.run())
+        for failures in range(1, count):
+            await until(lambda failures=failures: len(released()) == failures)
+            assert (await pool.run("a")).run == "started"
+        await running
+        assert seen == [(True, failures) for failures in range(count)]
+        assert {(each.delay_ms, each.final) for each in released()} == {(0, False)}
+        assert (await pool.task("a")).state == "delayed"
+        assert "given up" not in caplog.text
 
     async def test_a_task_that_always_fails_is_given_up(
         self, client: AsyncClient, caplog: pytest.LogCaptureFixture

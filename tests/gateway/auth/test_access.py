@@ -312,11 +312,13 @@ async def test_a_team_at_its_memory_limit_can_still_work_off_its_jobs(make_api: 
 
 
 async def test_settings_can_be_changed_at_the_memory_limit(make_api: MakeApi) -> None:
-    """The task stays within its owner's limit when an administrator changes its schedule."""
+    """A schedule stays within its owner's limit when an administrator changes its time."""
     api, root = await guarded(make_api)
     ann, bob = await client(root, "ann", "admin *"), await client(root, "bob", "admin *")
     room, tasks = "PUT /v1/rooms/r", "PUT /v1/pools/p/tasks"
-    task = {"id": "t", "data": "x", "schedule": "1h", "job": {"tube": "mail"}}
+    task = {"id": "t", "data": "x"}
+    schedule, settings = "PUT /v1/schedules/s", {"every": "1h", "job": {"tube": "mail"}}
+    await ann.call(schedule, settings)
     await ann.call(room, {"window_size": 2, "window_interval": "1s"})
     await ann.call("PUT /v1/semaphores/s", {"limit": 2})
     await ann.call(tasks, {"tasks": [task]})
@@ -328,11 +330,14 @@ async def test_settings_can_be_changed_at_the_memory_limit(make_api: MakeApi) ->
         (tasks, {"tasks": [task], "cap": 1}, 200),
         (tasks, {"tasks": [task | {"data": "longer"}]}, 429),
         (tasks, {"tasks": [{"id": "new"}]}, 429),
+        (schedule, settings | {"every": "5m", "paused": True}, 200),
+        (schedule, {"job": {"body": "longer"}}, 429),
+        ("PUT /v1/schedules/new", settings, 429),
     ):
         assert (await ann.call(call, body)).status == status, body
     for admin in (root, bob):
-        assert (await admin.call(tasks, {"tasks": [{"id": "t", "schedule": "2h"}]})).status == 200
-    assert api.node.machine.core.accounts.of("ann").numbers["tasks"] == 1
+        assert (await admin.call(schedule, {"every": "2h"})).status == 200
+    assert api.node.machine.core.accounts.of("ann").numbers["schedules"] == 1
 
 
 async def test_a_built_in_role_keeps_its_rights(make_api: MakeApi) -> None:

@@ -11,8 +11,8 @@ import pytest
 
 from coterie.api.batch import SINGLE_COMMANDS, Batch
 from coterie.api.jobs import CancelJob, PutJob
+from coterie.api.schedules import SetSchedule
 from coterie.api.schema.base import Command
-from coterie.api.tasks import PutTasks
 from coterie.api.tickets import ClaimTicket
 from coterie.gateway.auth.access import check_command
 from coterie.gateway.credentials.principals import Principal
@@ -23,7 +23,7 @@ from tests.gateway.auth.test_access import client, guarded
 from tests.gateway.conftest import MakeApi
 
 _REVOKE = "@name token reason force wait_ms"
-_SCHEDULE = "every_ms start_ms cron timezone overlap catchup_ms jitter_ms"
+_TIMING = "every_ms start_ms cron timezone overlap catchup_ms jitter_ms"
 
 FIELDS = {
     "admin access": {
@@ -117,23 +117,27 @@ FIELDS = {
         "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms named failed_blocks_group "
         "retry.max_failures retry.delay_ms retry.delay_max_ms",
     },
+    "use schedules": {
+        "SetSchedule": "@name @job.tube job.body job.is_text job.priority job.ttr_ms job.key job.group "
+        "job.keep_ms job.name job.retry.max_failures job.retry.delay_ms job.retry.delay_max_ms "
+        "paused named " + re.sub(r"(\w+)", r"timing.\1", _TIMING),
+        "RunSchedule": "@name",
+        # Only the leader sends it.
+        "SetSlot": "@name revision slot_ms jitter_ms missed wall_ms catchup_ms",
+    },
+    "admin schedules": {"DeleteSchedule": "@name"},
     "use tasks": {
-        "PutTasks": "@pool tasks.id tasks.data tasks.is_text !tasks.paused tasks.max_failures !replace "
-        "!cap !give_back @jobs.tube jobs.priority jobs.ttr_ms jobs.key jobs.group jobs.keep_ms "
-        "jobs.name jobs.retry.max_failures jobs.retry.delay_ms jobs.retry.delay_max_ms "
-        "tasks.named " + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
-        "Work": "$session @pool limit wait_ms only revoked stops_at_once",
+        "PutTasks": "@pool tasks.id tasks.data tasks.is_text tasks.max_failures tasks.permanent "
+        "tasks.named !replace !cap !give_back",
+        "Work": "$session @pool limit wait_ms revoked stops_at_once",
         "FinishTasks": "$session @pool tasks",
         "ReleaseTasks": "$session @pool tasks delay_ms error final",
         "LeavePool": "$session @pool",
         "RunTask": "@pool task",
-        # Only the leader sends it.
-        "SetSlot": "@pool task revision slot_ms jitter_ms missed wall_ms catchup_ms",
     },
     "admin tasks": {
         "RemoveTask": "@pool task",
         "RemovePool": "@pool",
-        "PauseTask": "@pool task paused",
         "RevokeTasks": f"{_REVOKE} task",
     },
 }
@@ -159,8 +163,6 @@ def paths_of(kind: Any, path: str = "") -> Iterator[str]:
 
 def sample(kind: Any, values: Mapping[str, Any], path: str = "") -> Any:
     """Return a value in which every field is set. `values` replace the texts, numbers and switches."""
-    if path == "jobs" and path in values:
-        return values[path]
     if get_origin(kind) in {Union, UnionType}:
         kind = next(one for one in get_args(kind) if one is not NoneType)
     if fields := getattr(kind, "__struct_fields__", None):
@@ -208,9 +210,10 @@ def test_each_field_needs_its_right(kind: type[Command]) -> None:
     machine, (right, fields) = node.machine, ROWS[kind.__name__]
     if any(field.startswith("@") for field in fields):
         right += "/own"
-    values = own_values(fields)
+    # The first bit of `named` is the pause of a schedule, which has a test of its own.
+    values = own_values(fields) | {"named": 2}
     command = sample(kind, values)
-    also = ["use jobs/own"] if kind is PutTasks else []
+    also = ["use jobs/own"] if kind is SetSchedule else []
     assert is_allowed(machine, command, right, *also)
     weaker = "use *" if right.startswith("admin") else "read *"
     assert not is_allowed(machine, command, weaker)
@@ -232,21 +235,18 @@ def test_each_field_needs_its_right(kind: type[Command]) -> None:
 async def test_only_an_administrator_overrides_a_pause(make_api: MakeApi) -> None:
     """A user can change a schedule, which stays paused."""
     _, root = await guarded(make_api)
-    ann = await client(root, "ann", "use tasks", "use jobs")
-    put, run = "PUT /v1/pools/p/tasks", "POST /v1/pools/p/tasks/t/run"
-    assert (await ann.call(put, {"tasks": [{"id": "t", "schedule": "1h"}]})).status == 200
+    ann = await client(root, "ann", "use schedules", "use jobs")
+    put, run = "PUT /v1/schedules/s", "POST /v1/schedules/s/run"
+    assert (await ann.call(put, {"every": "1h", "job": {"tube": "t"}})).status == 200
     assert (await ann.call(run)).status == 200
-    await ann.call("POST /v1/tubes/t/jobs", {"body": "x"})
-    assert (await root.call("POST /v1/pools/p/tasks/t/pause")).status == 200
+    assert (await root.call(put, {"paused": True})).status == 200
     assert (await root.call("PUT /v1/tubes/t/pause", {"for": "1h"})).status == 200
-    assert (await ann.call(put, {"tasks": [{"id": "t", "schedule": "2h"}]})).status == 200
-    assert (await ann.call(put, {"tasks": [{"id": "t"}]})).status == 200
-    assert (await ann.call("GET /v1/pools/p/tasks/t")).body["schedule"]["paused"]
+    assert (await ann.call(put, {"every": "2h"})).body["paused"]
     for call in (
         (run, None),
         ("POST /v1/jobs/1/reserve", {}),
-        (put, {"tasks": [{"id": "t", "schedule": {"every": "2h", "paused": False}}]}),
-        (put, {"tasks": [{"id": "t", "schedule": None}]}),
+        (put, {"every": "2h", "paused": False}),
+        (put, {"paused": None}),
     ):
         refused = await ann.call(*call)
         assert (refused.status, refused.body["verb"]) == (403, "admin"), call
@@ -258,26 +258,26 @@ async def test_jobs_of_schedules_and_finished_jobs_need_the_right_for_their_tube
 ) -> None:
     """Only an administrator reserves a job past the limits of its tube."""
     _, root = await guarded(make_api)
-    ann = await client(root, "ann", "use tasks", "use jobs/own")
-    tasks = [{"id": tube, "schedule": "1h", "job": {"tube": tube}} for tube in ("own", "other")]
-    assert (await root.call("PUT /v1/pools/p/tasks", {"tasks": tasks})).status == 200
+    ann = await client(root, "ann", "use schedules", "use jobs/own")
     for tube, status in (("own", 200), ("other", 403)):
         await root.call(f"PUT /v1/tubes/{tube}", {"keep": "1h", "group_limit": 1})
-        assert (await ann.call(f"POST /v1/pools/p/tasks/{tube}/run")).status == status
+        settings = {"every": "1h", "job": {"tube": tube}}
+        assert (await ann.call(f"PUT /v1/schedules/{tube}", settings)).status == status
+        assert (await root.call(f"PUT /v1/schedules/{tube}", settings)).status == 200
+        assert (await ann.call(f"POST /v1/schedules/{tube}/run")).status == status
         job = (await root.call(f"POST /v1/tubes/{tube}/jobs", {"body": "x"})).body["job"]
         assert (await ann.call(f"POST /v1/jobs/{job}/reserve", {})).status == 403
         await root.call(f"DELETE /v1/jobs/{job}")
         assert (await ann.call(f"GET /v1/jobs/{job}?wait=1s")).status == status
 
 
-async def test_a_change_of_a_task_needs_the_right_for_the_job_that_it_keeps(
+async def test_any_change_of_a_schedule_except_a_pause_needs_the_right_for_its_tube(
     make_api: MakeApi,
 ) -> None:
-    """The data of the task is the body of that job."""
     _, root = await guarded(make_api)
-    ann, put = await client(root, "ann", "use tasks"), "PUT /v1/pools/p/tasks"
-    await root.call(put, {"tasks": [{"id": "t", "schedule": "1h", "job": {"tube": "mail"}}]})
-    refused = await ann.call(put, {"tasks": [{"id": "t", "data": "spam"}]})
-    assert (refused.status, "jobs/mail" in refused.body["detail"]) == (403, True)
-    refused = await ann.call(put, {"tasks": [{"id": "t", "job": {"key": "k"}}]})
-    assert (refused.status, "jobs/mail" in refused.body["detail"]) == (403, True)
+    ann, put = await client(root, "ann", "admin schedules"), "PUT /v1/schedules/s"
+    await root.call(put, {"every": "1h", "job": {"tube": "mail"}})
+    assert (await ann.call(put, {"paused": True})).status == 200
+    for body in {"job": {"body": "spam"}}, {"every": "1s", "paused": True}, {"paused": False}:
+        refused = await ann.call(put, body)
+        assert (refused.status, "jobs/mail" in refused.body["detail"]) == (403, True)

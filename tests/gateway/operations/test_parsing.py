@@ -101,8 +101,8 @@ def test_an_unknown_field_is_refused_with_the_known_ones() -> None:
     """Those of the object that has it."""
     for data, field, known in (
         (b'{"taskz":1}', "taskz", "tasks, replace, cap, give_back"),
-        (b'{"tasks":[{"id":"a","name":1}]}', "tasks[0].name", "id, data, schedule, max_failures"),
-        (b'{"tasks":[{"id":"a","schedule":{"a.b":1}}]}', "tasks[0].schedule.a.b", "every, start"),
+        (b'{"tasks":[{"id":"a","name":1}]}', "tasks[0].name", "id, data, max_failures"),
+        (b'{"tasks":[{"id":"a","a.b":1}]}', "tasks[0].a.b", "id, data"),
     ):
         detail = refused(BodyReader(PutTasksBody).read, data, None).detail
         assert detail.startswith(f"{field}: is an unknown field; expected one of: {known}")

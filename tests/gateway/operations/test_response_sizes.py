@@ -30,6 +30,14 @@ LISTS: dict[str, tuple[str, Fill]] = {
         "tasks",
         lambda id, session: ("PUT", "/v1/pools/x/tasks", {"tasks": [{"id": id, "data": TEXT}]}),
     ),
+    "GET /v1/schedules": (
+        "schedules",
+        lambda id, session: (
+            "PUT",
+            f"/v1/schedules/{id}",
+            {"every": "1h", "job": {"tube": "x", "body": TEXT}},
+        ),
+    ),
     "GET /v1/resources": (
         "resources",
         lambda id, session: (

@@ -11,23 +11,13 @@ import msgspec
 import pytest
 
 from coterie.api.contract import OPERATIONS
-from coterie.api.schema.base import InvalidSetting
 from coterie.api.schema.settings import KEEP
-from coterie.api.tasks import (
-    TASK_SETTINGS,
-    JobTemplate,
-    NewTask,
-    PutTasks,
-    Schedule,
-    TasksPut,
-    TaskToPut,
-)
 from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, MakeApi
-from tests.polling import until
 
 Path = tuple[str, ...]
 TASKS, TASK = "PUT /v1/pools/{pool}/tasks", "/v1/pools/x/tasks/t"
+SCHEDULE = "PUT /v1/schedules/{name}"
 DATES = ("2100-01-01T00:00:00Z", "2101-01-01T00:00:00Z")
 
 
@@ -52,13 +42,14 @@ RULES = {
 CRON = {"cron": ("0 1 * * *", "0 2 * * *"), "timezone": ("Asia/Tokyo", "Europe/Rome")}
 JOB = {
     "tube": ("a", "d"),
+    "body": ("a", [1]),
     "priority": (1, 2),
     "ttr": ("1s", "2s"),
     "key": ("a", "b"),
     "group": ("a", "b"),
     "keep": ("1s", "2s"),
     "name": ("a", "b"),
-    "retry": ({"delay": "1s"}, {"delay_max": "2s"}),
+    "retry": {"max_failures": (1, 2), "delay": ("1s", "2s"), "delay_max": ("3s", "4s")},
 }
 CASES = [
     Case(
@@ -105,14 +96,14 @@ CASES = [
         {"ticket": "t", "data": ("a", [1]), "labels": ({"a": "b"}, {"c": "d"})},
     ),
     Case(TASKS, "/v1/pools/x", {"cap": (1, 2), "give_back": (True, False)}),
-    Case(TASKS, TASK, task(data=("a", [1]), max_failures=(1, 2), schedule=CRON | RULES)),
-    Case(TASKS, TASK, task(schedule={"every": ("1h", "2h"), "start": DATES})),
-    Case(TASKS, TASK, task(data=("a", "b"), schedule="1h", job=JOB)),
+    Case(TASKS, TASK, task(data=("a", [1]), max_failures=(1, 2), permanent=(True, False))),
+    Case(SCHEDULE, "/v1/schedules/x", CRON | RULES | {"job": JOB}),
+    Case(
+        SCHEDULE, "/v1/schedules/x", {"every": ("1h", "2h"), "start": DATES, "job": {"tube": "a"}}
+    ),
 ]
 NOT_SETTINGS = {
     (TASKS, ("replace",)),
-    # Parts of values that are replaced as a whole.
-    *((TASKS, ("tasks", "job", "retry", one)) for one in ("max_failures", "delay", "delay_max")),
     ("PUT /v1/semaphores/{name}", ("only_new",)),
     # A token is a new credential, which must not inherit the expiry of an old one.
     ("PUT /v1/tokens/{id}", ("ttl",)),
@@ -214,13 +205,9 @@ async def test_a_change_of_one_setting_keeps_the_others(
         ("PUT /v1/rooms/x", [{"window_size": 1}], "window_interval"),
         ("PUT /v1/roles/x", [{"rate": 1}], "rights"),
         (TASKS, [task(), {"replace": True}], "tasks"),
-        (TASKS, [task(schedule={"jitter": "1s"})], "tasks[0].schedule"),
-        (
-            TASKS,
-            [task(schedule="1h"), task(schedule={"timezone": "UTC"})],
-            "tasks[0].schedule.timezone",
-        ),
-        (TASKS, [task(schedule="1h", job={"tube": "a"}), task(schedule=None)], "tasks[0].job"),
+        (SCHEDULE, [{"jitter": "1s", "job": {"tube": "a"}}], "cron"),
+        (SCHEDULE, [{"every": "1h", "job": {"tube": "a"}}, {"timezone": "UTC"}], "timezone"),
+        (SCHEDULE, [{"every": "1h", "job": {"tube": "a"}}, {"every": None}], "cron"),
     ],
 )
 async def test_the_result_is_validated(api: Api, call: str, bodies: list[Any], field: str) -> None:
@@ -229,23 +216,24 @@ async def test_the_result_is_validated(api: Api, call: str, bodies: list[Any], f
 
 
 async def test_intervals_and_cron_expressions_replace_each_other(api: Api) -> None:
-    await send(api, TASKS, task(schedule={"every": "1h", "start": DATES[0], "jitter": "1s"}))
-    for text, zone in (
-        ("@daily", "UTC"),
-        ("CRON_TZ=Asia/Tokyo @daily", "Asia/Tokyo"),
-        ("@hourly", "Asia/Tokyo"),
-        ("1h", None),
+    first = {"every": "1h", "start": DATES[0], "jitter": "1s", "job": {"tube": "a"}}
+    await send(api, SCHEDULE, first)
+    for body, zone in (
+        ({"cron": "@daily"}, "UTC"),
+        ({"cron": "CRON_TZ=Asia/Tokyo @daily"}, "Asia/Tokyo"),
+        ({"cron": "@hourly"}, "Asia/Tokyo"),
+        ({"every": "1h"}, None),
     ):
-        assert (await send(api, TASKS, task(schedule=text)))[0] == 200
-        shown = (await api.get(TASK)).body["schedule"]
+        assert (await send(api, SCHEDULE, body))[0] == 200
+        shown = (await api.get("/v1/schedules/x")).body
         assert (shown["timezone"], shown["jitter_ms"]) == (zone, 1_000)
 
 
 async def test_replace_keeps_no_settings_of_a_task(api: Api) -> None:
-    await send(api, TASKS, task(data="a", schedule="1h"))
+    await send(api, TASKS, task(data="a", permanent=True))
     await send(api, TASKS, task() | {"replace": True})
     shown = (await api.get(TASK)).body
-    assert (shown["data"], shown["schedule"]) == (None, None)
+    assert (shown["data"], shown["permanent"]) == (None, False)
 
 
 async def test_a_new_issuer_keeps_no_data(api: Api) -> None:
@@ -254,19 +242,3 @@ async def test_a_new_issuer_keeps_no_data(api: Api) -> None:
             "/v1/resources/x/tickets", {"ticket": "t", "session": await api.open(), **more}
         )
     assert (await api.get("/v1/resources/x/tickets/t")).body["data"] is None
-
-
-@pytest.mark.parametrize(
-    ("principal", "outcome"), [("ann", TasksPut), ("root", TasksPut), ("eve", InvalidSetting)]
-)
-async def test_the_job_of_another_principal_is_not_kept(principal: str, outcome: type) -> None:
-    """Otherwise, a client of a node that lags could choose the body of jobs in a foreign tube."""
-    node, replies = LocalNode(), []
-    first = NewTask("t", schedule=Schedule(1_000, 0, "", "", 0, 0, 0))
-    node.submit(
-        PutTasks("x", (first,), jobs=(("t", JobTemplate("a")),)), replies.append, principal="ann"
-    )
-    change = NewTask("t", b"new", named=TASK_SETTINGS.split(TaskToPut("t", "new"))[1])
-    node.submit(PutTasks("x", (change,)), replies.append, principal=principal)
-    await until(lambda: len(replies) == 2)
-    assert type(replies[1].outcome) is outcome

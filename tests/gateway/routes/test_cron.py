@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.api.tasks import SlotRequest
+from coterie.api.schedules import SlotRequest
 from coterie.node.schedules import MISSED_COUNTED_MAX, answer, following, parse_cron
 from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, MakeApi
+from tests.gateway.routes.test_schedules import schedule
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 
@@ -23,8 +24,8 @@ MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 )
 def test_other_forms_are_stored_as_plain_cron(text: str, cron: str, zone: str) -> None:
     """A leader of an earlier version must be able to compute the slots."""
-    schedule = parse_cron(text)
-    assert (schedule.cron, schedule.timezone) == (cron, zone)
+    timing = parse_cron(text)
+    assert (timing.cron, timing.timezone) == (cron, zone)
 
 
 @pytest.mark.parametrize(
@@ -53,34 +54,28 @@ async def test_each_slot_has_its_own_catchup_window(
     """An outage from 3:01 to 9:00 does not lose the run of 3:05, unless the window is set."""
     node = LocalNode(wall_ms=DAY + 3 * HOUR + MINUTE)
     api = await make_api(node)
-    task = {"id": "a", "schedule": {"cron": "0,5 3 * * *", **window}}
-    await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [task]})
+    await schedule(api, cron="0,5 3 * * *", **window)
     node.pass_without_leader(6 * HOUR)
-    shown = (await api.get("/v1/pools/p/tasks/a")).body
+    shown = (await api.get("/v1/schedules/a")).body
     assert (shown["fired"], shown["missed"]) == (fired, 1 - fired)
 
 
 def test_the_leader_finds_the_last_slot_after_an_outage() -> None:
     """Also if there are too many missed slots to count."""
-    schedule = parse_cron("0,5 3 * * *")
-    slot = answer(SlotRequest("p", "a", 1, schedule, 0), 9 * HOUR)
+    timing = parse_cron("0,5 3 * * *")
+    slot = answer(SlotRequest("a", 1, timing, 0), 9 * HOUR)
     assert (slot.slot_ms, slot.missed, slot.catchup_ms) == (
         3 * HOUR + 5 * MINUTE,
         1,
         DAY - 5 * MINUTE,
     )
-    late = following(schedule, 0, 900 * DAY + 9 * HOUR)
+    late = following(timing, 0, 900 * DAY + 9 * HOUR)
     assert late == (900 * DAY + 3 * HOUR + 5 * MINUTE, MISSED_COUNTED_MAX)
 
 
-async def test_the_cron_expressions_of_a_request_have_a_limited_length(api: Api) -> None:
+async def test_the_cron_expressions_of_a_batch_have_a_limited_length(api: Api) -> None:
     """Otherwise, parsing them would stop the node for seconds."""
-    tasks = [
-        {"id": str(number), "schedule": f"{number % 60} {number // 60} * * " + "1," * 44 + "1"}
-        for number in range(60)
-    ]
-    got = await api.call("PUT", "/v1/pools/p/tasks", {"tasks": tasks})
-    assert (got.status, got.body["field"]) == (400, "tasks")
-    puts = [{"call": "PUT /v1/pools/p/tasks", "tasks": tasks[at::2]} for at in (0, 1)]
+    crons = (f"{minute} 0 * * " + "1," * 44 + "1" for minute in range(60))
+    puts = [{"call": "PUT /v1/schedules/a", "cron": cron} for cron in crons]
     got = await api.post("/v1/batch", {"commands": puts})
     assert (got.status, got.body["field"]) == (400, "commands")

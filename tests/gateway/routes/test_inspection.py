@@ -242,24 +242,3 @@ async def test_the_oldest_job_need_not_be_the_first(api: Api) -> None:
     await api.advance(5_000)
     await api.post("/v1/tubes/mail/jobs", {"body": "new", "priority": -1})
     assert (await api.get("/v1/tubes/mail")).body["oldest_ready_ms"] == 5_000
-
-
-async def test_the_last_run_of_a_schedule(api: Api) -> None:
-    session = await api.open(name="worker")
-    await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [{"id": "t", "schedule": "@daily"}]})
-    await api.post("/v1/pools/p/tasks/t/run")
-    for verb, more, result in (
-        ("release", {"error": {"type": "E"}}, "failed"),
-        ("finish", {}, "finished"),
-    ):
-        [task] = (await api.post("/v1/pools/p/work", {"session": session})).body["tasks"]
-        await api.advance(700)
-        tasks = [{"id": "t", "token": task["token"]}]
-        await api.post(f"/v1/pools/p/{verb}", {"session": session, "tasks": tasks, **more})
-        _reload(api)
-        assert (await api.get("/v1/pools/p/tasks/t")).body["last_run"] == {
-            "result": result,
-            "worker": "worker",
-            "ended_at_ms": api.node.wall_ms(),
-            "duration_ms": 700,
-        }

@@ -1,4 +1,4 @@
-"""Warnings, workers, trends, and the last runs of a schedule."""
+"""Warnings, workers and trends."""
 
 from __future__ import annotations
 
@@ -12,14 +12,16 @@ from coterie.api.failures import Failure
 from coterie.api.jobs import DeleteJob, FailJob, PutJob, ReleaseJob, ReserveJobs
 from coterie.api.locks import AcquireLock
 from coterie.api.rooms import JoinRoom, SetRoom
-from coterie.api.tasks import LastRun, NewTask, PutTasks
+from coterie.api.schedules import LastRun
+from coterie.api.tasks import NewTask, PutTasks
 from coterie.gateway.routes import overview
 from coterie.gateway.trends import SAMPLE_MS, TrendStore
 from coterie.machine.kernel import tallies
 from coterie.testing.local_node import LocalNode
 from tests.gateway.auth.test_access import client, guarded
 from tests.gateway.conftest import Api, MakeApi
-from tests.gateway.test_object_metrics import reserve, scrape
+from tests.gateway.routes.test_schedules import attempt, schedule
+from tests.gateway.test_object_metrics import reserve
 from tests.machine.snapshots import reloaded
 from tests.polling import until
 
@@ -214,15 +216,15 @@ async def test_warnings(make_api: MakeApi) -> None:
     for name in ("orders", "election/scheduler"):
         await api.acquire(name, holder)
         node.issue(AcquireLock(str(waiter), name, wait_ms=HOUR_MS))
-    await api.call("PUT", "/v1/pools/late/tasks", {"tasks": [{"id": "a", "schedule": "5m"}]})
+    await schedule(api, "late", every="5m")
     assert await _warnings(api) == {}
 
     for _ in range(8):
         node.carry_out(PutJob("mail", b""))
         node.carry_out(ReleaseJob(*reserve(node), delay_ms=HOUR_MS, error=Failure("Error", "no")))
-    await api.post("/v1/pools/late/tasks/a/run", {})
+    await api.post("/v1/schedules/late/run", {})
     for _ in range(3):
-        await _run(api, holder, "late", error={"type": "Error", "message": "no"})
+        await attempt(api, "release", delay=0, error={"type": "Error", "message": "no"})
     node.carry_out(PutJob("mail", b""))
     node.carry_out(FailJob(*reserve(node)))
     await api.call("PUT", "/v1/pools/broken/tasks", {"tasks": [{"id": "a"}]})
@@ -232,21 +234,25 @@ async def test_warnings(make_api: MakeApi) -> None:
     assert list(found.pop("schedule_late")) == ["late"]
     assert found == {
         "tube_failing": {"mail": 8},
-        "schedule_failing": {"late": 1},
+        "schedule_failing": {"late": 3},
         "jobs_failed": {"mail": 1},
-        "runs_failed": {"broken": 1},
-        "tube_behind": {"slow": 600_000},
+        "tasks_failed": {"broken": 1},
+        "tube_behind": {"slow": 600_000, "cron": 600_000},
         "lock_wait": {"orders": 600_000},
     }
 
 
-async def test_a_backlog_of_other_tasks_does_not_hide_a_late_run(make_api: MakeApi) -> None:
-    api = await make_api(LocalNode(wall_ms=int(time.time() * 1_000) - HOUR_MS))
-    tasks = [*({"id": f"import-{n}"} for n in range(100)), {"id": "report", "schedule": "5m"}]
-    await api.call("PUT", "/v1/pools/p/tasks", {"tasks": tasks})
-    await api.advance(600_000)
-    assert list(await _warnings(api)) == ["schedule_late"]
-    assert scrape(api.node)["pool_late_seconds p"] > 0
+async def test_a_permanent_task_that_keeps_failing_is_reported(api: Api) -> None:
+    session = await api.open("1h")
+    await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [{"id": "a", "permanent": True}]})
+    for _ in range(3):
+        assert await _warnings(api) == {}
+        await _run(api, session, "p", error={"type": "Error", "message": "no"})
+        await api.advance(4_000)
+    await api.post("/v1/pools/p/work", {"session": session})
+    assert await _warnings(api) == {"tasks_failed": {"p": 1}}
+    await api.advance(60_000)
+    assert await _warnings(api) == {}
 
 
 @pytest.mark.parametrize("later_ms", [0, 120_000], ids=["retrying", "ready"])
@@ -310,38 +316,9 @@ async def _run(api: Api, session: str, pool: str, ms: int = 0, **failure: Any) -
     await api.post(f"/v1/pools/{pool}/{'release' if failure else 'finish'}", body)
 
 
-async def test_the_last_runs_of_a_schedule(api: Api) -> None:
-    async def runs() -> list[tuple[str, int]]:
-        got = (await api.get("/v1/pools/p/tasks/a/history")).body["runs"]
-        return [(run["result"], run["duration_ms"]) for run in got]
-
-    session = await api.open("1h")
-    await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [{"id": "a", "schedule": "1h"}]})
-    assert await runs() == []
-    for ms in range(1, 23):
-        await api.post("/v1/pools/p/tasks/a/run")
-        failure = {"error": {"type": "Error", "message": "no"}} if ms == 21 else {}
-        await _run(api, session, "p", ms, **failure)
-    assert await runs() == [("failed" if ms == 21 else "finished", ms) for ms in range(22, 2, -1)]
-    api.node.machine = reloaded(api.node.machine)
-    assert await runs() == [("finished", 22)]
-
-
-async def test_a_new_task_does_not_inherit_the_runs_of_its_id(api: Api) -> None:
-    session = await api.open("1h")
-    for ms in (1, 2):
-        await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [{"id": "a", "schedule": "1h"}]})
-        assert (await api.get("/v1/pools/p/tasks/a/history")).body["runs"] == []
-        await api.post("/v1/pools/p/tasks/a/run")
-        await _run(api, session, "p", ms)
-        runs = (await api.get("/v1/pools/p/tasks/a/history")).body["runs"]
-        assert [run["duration_ms"] for run in runs] == [ms]
-        assert (await api.delete("/v1/pools/p")).status == 200
-
-
-def test_the_runs_of_the_longest_idle_task_are_dropped() -> None:
+def test_the_runs_of_the_longest_idle_schedule_are_dropped() -> None:
     kept = tallies.Tallies()
     for number in (0, *range(1, tallies.NAMES_MAX), 0, tallies.NAMES_MAX):
-        kept.add_run("p", str(number), LastRun("finished", "w", 0, 0))
+        kept.add_run(str(number), LastRun("finished", "w", 0, 0))
     assert len(kept.runs) == tallies.NAMES_MAX
-    assert [("p", id) in kept.runs for id in "01"] == [True, False]
+    assert [id in kept.runs for id in "01"] == [True, False]

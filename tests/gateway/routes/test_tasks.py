@@ -10,8 +10,6 @@ from tests.gateway.conftest import Api, ApiResponse
 from tests.polling import until
 from tests.sessions import UNKNOWN
 
-EVERY = {"every": "5m"}
-
 
 async def put(api: Api, *ids: str, pool: str = "p", **more: Any) -> ApiResponse:
     """Put tasks without data."""
@@ -73,40 +71,8 @@ class TestPut:
         [
             ({"id": ""}, "tasks[0].id"),
             ({"id": "a\n"}, "tasks[0].id"),
-            ({"id": "a", "schedule": {}}, "tasks[0].schedule"),
-            ({"id": "a", "schedule": ""}, "tasks[0].schedule"),
-            ({"id": "a", "schedule": "10ms"}, "tasks[0].schedule"),
-            ({"id": "a", "schedule": "soon"}, "tasks[0].schedule"),
-            ({"id": "a", "schedule": "@every soon"}, "tasks[0].schedule"),
-            ({"id": "a", "schedule": "@reboot"}, "tasks[0].schedule"),
-            ({"id": "a", "schedule": "61 * * * *"}, "tasks[0].schedule"),
-            ({"id": "a", "schedule": {"every": "1h", "cron": "* * * * *"}}, "tasks[0].schedule"),
-            ({"id": "a", "schedule": {"every": "10ms"}}, "tasks[0].schedule.every"),
-            (
-                {"id": "a", "schedule": {"every": "1m", "timezone": "UTC"}},
-                "tasks[0].schedule.timezone",
-            ),
-            ({"id": "a", "schedule": {"every": "1m", "start": "soon"}}, "tasks[0].schedule.start"),
-            (
-                {"id": "a", "schedule": {"every": "1m", "start": "2026-01-01T00:00:00"}},
-                "tasks[0].schedule.start",
-            ),
-            ({"id": "a", "schedule": {"every": "1m", "start": -1}}, "tasks[0].schedule.start"),
-            ({"id": "a", "schedule": {"cron": "61 * * * *"}}, "tasks[0].schedule.cron"),
-            (
-                {"id": "a", "schedule": {"cron": "* * * * *", "timezone": "Mars"}},
-                "tasks[0].schedule.timezone",
-            ),
-            ({"id": "a", "schedule": {"cron": "* * * * *", "start": 1}}, "tasks[0].schedule.start"),
-            (
-                {"id": "a", "schedule": {"every": "1m", "catchup_window": 0.5}},
-                "tasks[0].schedule.catchup_window",
-            ),
-            ({"id": "a", "schedule": {"every": "1m", "jitter": "3d"}}, "tasks[0].schedule.jitter"),
-            (
-                {"id": "a", "schedule": {"every": "1m", "overlap": "no"}},
-                "tasks[0].schedule.overlap",
-            ),
+            ({"id": "a", "permanent": "yes"}, "tasks[0].permanent"),
+            ({"id": "a", "schedule": "1h"}, "tasks[0].schedule"),
             ({"id": "a", "when": 1}, "tasks[0].when"),
         ],
     )
@@ -176,24 +142,21 @@ class TestFailures:
         assert ran.body == {"run": "started"}
         assert [task["id"] for task in (await work(any_api, session)).body["tasks"]] == ["a"]
 
+    async def test_a_permanent_task_starts_again(self, any_api: Api) -> None:
+        session = await any_api.open()
+        await any_api.call("PUT", "/v1/pools/p/tasks", {"tasks": [{"id": "a", "permanent": True}]})
+        body = {"session": session, "tasks": held(await work(any_api, session))}
+        assert (await any_api.post("/v1/pools/p/finish", body)).body["finished"] == ["a"]
+        await any_api.advance(1_000)
+        (task,) = (await work(any_api, session, wait="30s")).body["tasks"]
+        assert (task["attempt"], task["failures"], task["permanent"]) == (2, 0, True)
+
     async def test_final_requires_an_error(self, api: Api) -> None:
         got = await api.post("/v1/pools/p/release", {"session": "1-x", "tasks": [], "final": True})
         assert (got.status, got.body["field"]) == (400, "final")
 
 
 class TestWork:
-    async def test_only_must_list_valid_ids(self, any_api: Api) -> None:
-        refused = await work(any_api, await any_api.open(), only=["a", "b\x9b"])
-        assert (refused.status, refused.body["field"]) == (400, "only[1]")
-
-    async def test_only_returns_the_listed_tasks(self, any_api: Api) -> None:
-        one, two = await any_api.open(), await any_api.open()
-        await put(any_api, "a", "b", "c")
-        for session, can in ((one, "b"), (two, "a")):
-            given = await work(any_api, session, only=[can], wait="5s")
-            assert [task["id"] for task in given.body["tasks"]] == [can]
-        assert (await any_api.get("/v1/pools/p/tasks/c")).body["worker_count"] == 0
-
     async def test_distributes_tasks_fairly(self, any_api: Api) -> None:
         """Two workers get half of them each."""
         one, two = await any_api.open(), await any_api.open()
@@ -387,93 +350,6 @@ class TestRemove:
         assert (await api.get(f"/v1/sessions/{session}")).body["holds"] == []
 
 
-class TestSchedules:
-    @pytest.mark.parametrize(
-        ("text", "schedule"),
-        [
-            ("30s", {"every": 30}),
-            ("@every 1h30m", {"every": "90m"}),
-            ("PT5M", {"every": "5m"}),
-            ("*/5 8-18 * * MON-FRI", {"cron": "*/5 8-18 * * MON-FRI"}),
-            ("0 0 6 * * *", {"cron": "0 0 6 * * *", "timezone": "UTC"}),
-            ("@daily", {"cron": "0 0 * * *"}),
-            ("@hourly", {"cron": "@hourly"}),
-        ],
-    )
-    async def test_a_schedule_can_be_text(self, api: Api, text: str, schedule: Any) -> None:
-        """An interval or a cron expression."""
-        tasks = [{"id": "text", "schedule": text}, {"id": "whole", "schedule": schedule}]
-        put = await api.call("PUT", "/v1/pools/p/tasks", {"tasks": tasks})
-        assert put.status == 200, put.body
-        kept = [
-            (await api.get(f"/v1/pools/p/tasks/{id}")).body["schedule"] for id in ("text", "whole")
-        ]
-        assert kept[0] == kept[1] is not None
-
-    async def test_a_scheduled_task_waits_for_its_slot(self, api: Api) -> None:
-        """Unless it is run manually."""
-        session = await api.open()
-        body = {"tasks": [{"id": "a", "schedule": EVERY}]}
-        await api.call("PUT", "/v1/pools/p/tasks", body)
-        assert (await work(api, session)).body["tasks"] == []
-        got = await api.post("/v1/pools/p/tasks/a/run")
-        assert (got.status, got.body) == (200, {"run": "started"})
-        assert (await api.post("/v1/pools/p/tasks/a/run")).body == {"run": "skipped"}
-        mine = (await work(api, session)).body["tasks"]
-        assert [(task["id"], task["slot_ms"]) for task in mine] == [("a", 0)]
-        tasks = [{"id": "a", "token": mine[0]["token"]}]
-        got = await api.post("/v1/pools/p/finish", {"session": session, "tasks": tasks})
-        assert got.body["finished"] == ["a"]
-        shown = (await api.get("/v1/pools/p/tasks/a")).body
-        assert (shown["state"], shown["fired"], shown["skipped"]) == ("scheduled", 1, 1)
-
-    async def test_show_schedules(self, api: Api) -> None:
-        """With defaults, and durations in ms."""
-        cron = {
-            "cron": "30 8 * * MON-FRI",
-            "timezone": "Europe/Berlin",
-            "overlap": "buffer",
-            "catchup_window": "2h",
-            "jitter": "10s",
-            "paused": True,
-        }
-        every = {"every": "1h", "start": "2026-03-01T09:00:00+01:00"}
-        tasks = [{"id": "a", "schedule": cron}, {"id": "b", "schedule": every}]
-        await api.call("PUT", "/v1/pools/p/tasks", {"tasks": tasks})
-        a, b = (await api.get("/v1/pools/p")).body["tasks"]
-        assert a["schedule"] == {
-            "every_ms": None,
-            "start_ms": None,
-            "cron": "30 8 * * MON-FRI",
-            "timezone": "Europe/Berlin",
-            "overlap": "buffer",
-            "catchup_window_ms": 7_200_000,
-            "jitter_ms": 10_000,
-            "paused": True,
-        }
-        assert (a["state"], b["state"]) == ("paused", "scheduled")
-        assert (b["schedule"]["every_ms"], b["schedule"]["start_ms"]) == (
-            3_600_000,
-            1_772_352_000_000,
-        )
-        assert (b["schedule"]["overlap"], b["schedule"]["catchup_window_ms"]) == ("skip", 3_600_000)
-        same = await api.call("PUT", "/v1/pools/p/tasks", {"tasks": tasks})
-        assert same.body["unchanged"] == 2
-
-    async def test_pause_and_resume(self, api: Api) -> None:
-        """Only tasks with a schedule. A repeat succeeds."""
-        tasks = [{"id": "a", "schedule": {"cron": "* * * * *"}}, {"id": "b"}]
-        await api.call("PUT", "/v1/pools/p/tasks", {"tasks": tasks})
-        for call, paused in (("pause", True), ("pause", True), ("resume", False)):
-            got = await api.post(f"/v1/pools/p/tasks/a/{call}")
-            assert (got.status, got.body) == (200, {"paused": paused})
-        for call in ("pause", "resume", "run"):
-            got = await api.post(f"/v1/pools/p/tasks/b/{call}")
-            assert (got.status, got.code) == (409, "task_not_scheduled")
-            assert (await api.post(f"/v1/pools/p/tasks/c/{call}")).code == "task_not_found"
-            assert (await api.post(f"/v1/pools/q/tasks/c/{call}")).code == "pool_not_found"
-
-
 class TestReading:
     async def test_show_a_pool(self, api: Api) -> None:
         """With tasks and their holders, and sessions and their shares."""
@@ -483,7 +359,7 @@ class TestReading:
         await api.advance(500)
         await work(api, two, limit=1)
         shown = (await api.get("/v1/pools/p")).body
-        assert (shown["task_count"], shown["run_count"], shown["free_count"]) == (3, 3, 1)
+        assert (shown["task_count"], shown["free_count"]) == (3, 1)
         assert shown["share"] == 2
         assert shown["sessions"] == [
             {"session": one, "held": 1, "share": 2, "joined_for_ms": 500, "waiting": False},
@@ -491,19 +367,7 @@ class TestReading:
         ]
         a, _, c = shown["tasks"]
         assert (a["state"], a["holder"], a["held_for_ms"]) == ("held", one, 500)
-        assert a["runs"] == [
-            {
-                "slot_ms": None,
-                "holder": one,
-                "token": a["token"],
-                "held_for_ms": 500,
-                "state": "held",
-                "delayed_for_ms": None,
-                "attempts": 1,
-                "failures": 0,
-                "job": None,
-            }
-        ]
+        assert (a["attempts"], a["failures"], a["delayed_for_ms"]) == (1, 0, None)
         assert (c["state"], c["holder"], c["token"]) == ("free", None, None)
         assert (await api.get("/v1/pools/p/tasks/a")).body == a
 
@@ -520,7 +384,6 @@ class TestReading:
             "cap": None,
             "give_back": False,
             "task_count": 0,
-            "run_count": 0,
             "free_count": 0,
             "session_count": 0,
             "share": 0,

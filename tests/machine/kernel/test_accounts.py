@@ -9,7 +9,6 @@ from collections.abc import Callable
 from itertools import count
 
 import pytest
-from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.access import DeleteToken, SetRole, SetToken
@@ -35,6 +34,14 @@ from coterie.api.jobs import (
 from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, ReleaseLock, RevokeLock
 from coterie.api.revocations import Revoked
 from coterie.api.rooms import DeleteRoom, SetRoom
+from coterie.api.schedules import (
+    ALLOW,
+    DeleteSchedule,
+    JobTemplate,
+    RunSchedule,
+    SetSchedule,
+    Timing,
+)
 from coterie.api.schema.base import (
     DATA_DISK_SHARE,
     Command,
@@ -55,17 +62,10 @@ from coterie.api.sessions import (
     SessionsRevoked,
 )
 from coterie.api.tasks import (
-    ALLOW,
-    TASK_SETTINGS,
     FinishTasks,
-    JobTemplate,
     NewTask,
     PutTasks,
     RemovePool,
-    RunTask,
-    Schedule,
-    TaskSchedule,
-    TaskToPut,
     Work,
 )
 from coterie.api.tickets import ClaimTicket, DeleteTicket, IssueTicket
@@ -155,6 +155,7 @@ def test_accounts_follow_the_objects(
             assert [*differences(machine, load_checked(machine.dump()))] == []
     drive, names = Drive(machine), machine.core.names
     drive.ask(*(CloseSession(session.id) for session in machine.sessions), node="n2")
+    drive.ask(*map(DeleteSchedule, machine.schedules.names), node="n2")
     drive.at(machine.now_ms + 100 * HOUR)
     drive.ask(
         *(
@@ -178,8 +179,8 @@ def test_accounts_follow_the_objects(
     assert (accounts.total, accounts.by_principal) == (0, {})
 
 
-def new_tasks(number: int, schedule: Schedule | None = None) -> tuple[NewTask, ...]:
-    return tuple(NewTask(f"task-{number}-{at}", schedule=schedule) for at in range(10))
+def new_tasks(number: int) -> tuple[NewTask, ...]:
+    return tuple(NewTask(f"task-{number}-{at}") for at in range(10))
 
 
 def names(number: int) -> tuple[str, ...]:
@@ -211,15 +212,14 @@ def joined(client: Client, number: int) -> Command:
     )
 
 
-EVERY_HOUR = Schedule(
-    every_ms=HOUR,
-    start_ms=0,
-    cron="",
-    timezone="",
-    catchup_ms=0,
-    jitter_ms=0,
-    overlap=ALLOW,
-)
+def works(client: Client, number: int) -> Command:
+    """Join the next of 30 pools; after the last one, continue with a new session."""
+    if number % 30 == 29:
+        client.session = getattr(client.send(OpenSession("s", HOUR)), "session", client.session)
+    return Work(client.session, f"p{number % 30}")
+
+
+EVERY_HOUR = Timing(every_ms=HOUR, overlap=ALLOW)
 
 FLOODS: dict[str, Callable[[Client, int], Command]] = {
     "sessions": lambda c, n: OpenSession("0123456789abcdef-0123456789ab", HOUR, f"name-{n}"),
@@ -245,8 +245,10 @@ FLOODS: dict[str, Callable[[Client, int], Command]] = {
     "awaited tubes": lambda c, n: ReserveJobs(names(n), wait_ms=HOUR),
     "pools": lambda c, n: PutTasks(f"pool-{n}", ()),
     "tasks": lambda c, n: PutTasks("p", new_tasks(n)),
-    "schedules": lambda c, n: PutTasks("p", new_tasks(n, EVERY_HOUR)),
-    "workers": lambda c, n: Work(c.session, f"p{n}", only=tuple(f"{n}-{at}" for at in range(100))),
+    "schedules": lambda c, n: SetSchedule(
+        f"schedule-{n}", Timing(cron=f"{n % 60} * * * *"), JobTemplate(f"t{n}")
+    ),
+    "workers": works,
 }
 """Commands that make the state grow, given a client and a number."""
 
@@ -299,9 +301,7 @@ LARGE: dict[str, Callable[[Client, int], Command]] = {
     "meta": lambda c, n: OpenSession("s", HOUR, meta=DATA),
     "tubes": lambda c, n: PutJob(f"{n:200}", b"", group="g"),
     "tasks": lambda c, n: PutTasks(f"{n:200}", (NewTask("t", DATA), *new_tasks(n))),
-    "schedules": lambda c, n: PutTasks(
-        str(n), (NewTask("t", DATA, schedule=EVERY_HOUR),), jobs=(("t", JobTemplate("t")),)
-    ),
+    "schedules": lambda c, n: SetSchedule(f"{n:200}", EVERY_HOUR, JobTemplate("t", DATA)),
     "tickets": lambda c, n: IssueTicket(c.session, f"{n:200}", "t", DATA, labels=(("a", "b"),)),
     "rooms": lambda c, n: SetRoom(str(n), 10, HOUR, 100),
     "semaphores": lambda c, n: SetSemaphore(f"{n:190}🔒", 1),
@@ -317,8 +317,9 @@ def set_ceiling(drive: Drive, principal: str, limit: int) -> None:
 @pytest.mark.parametrize("limit", [200_000, ROOM // 2], ids=["ceiling", "share"])
 @pytest.mark.parametrize(
     ("kind", "atomic"),
-    # An atomic batch cannot open sessions.
-    [(kind, False) for kind in LARGE] + [(kind, True) for kind in LARGE if kind != "meta"],
+    # An atomic batch cannot open sessions or set schedules.
+    [(kind, False) for kind in LARGE]
+    + [(kind, True) for kind in LARGE if kind not in {"meta", "schedules"}],
 )
 def test_a_batch_is_accepted_only_if_its_data_fits(
     kind: str, limit: int, atomic: bool, drive: Drive
@@ -344,7 +345,7 @@ def test_objects_can_be_declared_again_beyond_the_limit(kind: str, drive: Drive)
     ann.send(command)
     set_ceiling(drive, "ann", 1)
     assert not isinstance(ann.send(command), Refusal)
-    assert not isinstance(ann.send(Batch((command,), atomic=True)), Refusal)
+    assert not isinstance(ann.send(Batch((command,), atomic=kind != "schedules")), Refusal)
     assert isinstance(ann.send(LARGE[kind](ann, 2)), MemoryShareUsed)
 
 
@@ -492,15 +493,11 @@ def test_a_principal_that_is_full_of_jobs_can_work_on_them(drive: Drive) -> None
     assert isinstance(ann.send(PutJob("ann", b"x")), JobPut)
 
 
-def test_objects_do_not_multiply_while_their_principal_is_full(drive: Drive) -> None:
-    """Runs of tasks overlap no further."""
+def test_a_schedule_stops_putting_jobs_while_its_principal_is_full(drive: Drive) -> None:
     ann = Client(drive, "ann")
-    ann.send(PutTasks("p", (NewTask("t", schedule=EVERY_HOUR),)))
+    ann.send(SetSchedule("s", EVERY_HOUR, JobTemplate("t", b"x" * 2_000)))
     ann.fill(lambda _: PutJob("t", b"x" * 2_000))
-    for _ in range(100):
-        ann.send(RunTask("p", "t"))
-    drive.at(1_000)
-    assert len(drive.machine.tasks.pools["p"].runs) < 50
+    assert ann.send(RunSchedule("s")).reason == "memory_share_exceeded"
 
 
 def test_data_counts_for_the_principal_that_replaces_it(drive: Drive) -> None:
@@ -511,17 +508,6 @@ def test_data_counts_for_the_principal_that_replaces_it(drive: Drive) -> None:
         client.send(IssueTicket(client.session, "r", "t", data))
     assert ann.used < before
     assert bob.used > 8_000
-
-
-def test_a_schedule_counts_for_the_principal_that_adds_it(drive: Drive) -> None:
-    ann, bob = Client(drive, "ann"), Client(drive, "bob")
-    ann.send(PutTasks("p", (NewTask("t", b"x"),)))
-    before = ann.used, bob.used
-    named = TASK_SETTINGS.split(TaskToPut("t", schedule=TaskSchedule(every="1h")))[1]
-    hourly = replace(EVERY_HOUR, timezone="")
-    bob.send(PutTasks("p", (NewTask("t", schedule=hourly, named=named),)))
-    assert drive.machine.tasks.pools["p"].tasks["t"].data == b"x"
-    assert ann.used < before[0] and bob.used > before[1]
 
 
 def test_the_saving_of_a_replace_is_the_same_after_a_restart(drive: Drive) -> None:

@@ -88,8 +88,8 @@ def test_the_errors_of_tasks_stay_within_their_part(client: Client) -> None:
     machine = client.drive.machine
     client.send(PutTasks("p", tuple(NewTask(str(number)) for number in range(200))))
     client.send(Work(client.session, "p"))
-    for run in [*machine.tasks.pools["p"].runs.values()]:
-        client.send(ReleaseTasks(client.session, "p", ((run.task.id, run.token),), error=ERROR))
+    for task in [*machine.tasks.pools["p"].tasks.values()]:
+        client.send(ReleaseTasks(client.session, "p", ((task.id, task.token),), error=ERROR))
     errors = [task.last_error for task in machine.tasks.pools["p"].tasks.values()]
     assert {error and error.message for error in errors} == {ERROR.message, ""}
     assert machine.core.accounts.by_kind["errors"] <= PARTS.errors

@@ -64,7 +64,7 @@ def failed_tasks(client: Client, number: int) -> Command:
     client.send(Work(client.session, name))
     held = client.drive.machine.tasks.pools[name].workers[client.session].held.values()
     return ReleaseTasks(
-        client.session, name, tuple((run.task.id, run.token) for run in held), error=ERROR
+        client.session, name, tuple((task.id, task.token) for task in held), error=ERROR
     )
 
 

@@ -23,8 +23,8 @@ from coterie.api.jobs import (
     PutJob,
     ReserveJobs,
 )
+from coterie.api.schedules import JobTemplate, SetSchedule, Timing
 from coterie.api.schema.base import Command
-from coterie.api.tasks import SKIP, NewTask, PutTasks, Schedule
 from tests.machine.drive import Drive, set_steps
 from tests.machine.snapshots import load_checked
 
@@ -119,11 +119,10 @@ def test_the_ceiling_outlasts_the_last_token() -> None:
 def test_the_deletion_of_a_token_can_pause_schedules_in_steps(
     pauses: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    drive, hourly = Drive(), Schedule(3_600_000, 0, "", "", SKIP, 0, 0)
+    drive, hourly = Drive(), Timing(3_600_000)
     drive.ask(SetToken("a", DIGEST, "ann", ()), SetToken("b", DIGEST, "ann", ()))
-    for drive.principal, pool in product(("ann", "bob"), "pq"):
-        new = [NewTask(f"{drive.principal}-{number}", schedule=hourly) for number in range(20)]
-        drive.one(PutTasks(pool, (*new, NewTask(f"{drive.principal}-once"))))
+    for drive.principal, number in product(("ann", "bob"), range(40)):
+        drive.one(SetSchedule(f"{number}-{drive.principal}", hourly, JobTemplate("t")))
     assert drive.one(DeleteToken("a")) == TokenDeleted("a", "ann")
     set_steps(monkeypatch, 20)
     deleted = drive.one(DeleteToken("b", pause_schedules=pauses))
@@ -131,8 +130,8 @@ def test_the_deletion_of_a_token_can_pause_schedules_in_steps(
     while drive.machine.is_closing(deleted):
         drive.machine = load_checked(drive.machine.dump())
         drive.at(0)
-    tasks = [task for pool in "pq" for task in drive.machine.tasks.tasks_of(pool, 0)]
-    assert [task.id[:3] for task in tasks if task.state == "paused"] == ["ann"] * 40 * pauses
+    schedules = drive.machine.schedules.by_name.values()
+    assert [one.principal for one in schedules if one.paused] == ["ann"] * 40 * pauses
 
 
 @pytest.mark.parametrize(("role", "principal"), [("cert:ann", "cert:ann"), ("old", "fronts:old")])

@@ -1,14 +1,12 @@
-"""Jobs: backoff, the limit of failures, failed jobs, turns of tubes, and the runs of schedules."""
+"""Jobs: backoff, the limit of failures, failed jobs, and turns of tubes."""
 
 from __future__ import annotations
 
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
-from coterie.api import limits
-from coterie.api.batch import Batch, Batched, BatchUnfit
+from coterie.api.batch import Batch, BatchUnfit
 from coterie.api.jobs import (
     CancelJob,
     CancelKey,
@@ -18,39 +16,22 @@ from coterie.api.jobs import (
     JobMoved,
     JobPut,
     KickJob,
-    PurgeTube,
     ReleaseJob,
-    Reservation,
     ReserveJob,
     ReserveJobs,
     Retry,
     RetryJobs,
     SetTube,
 )
-from coterie.api.tasks import (
-    ALLOW,
-    BUFFER,
-    SKIP,
-    JobTemplate,
-    PauseTask,
-    ReleaseTasks,
-    RemoveTask,
-    RunTask,
-    TaskRan,
-    Work,
-)
-from coterie.gateway.object_metrics import late_ms
-from coterie.machine import invariants
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
 from tests.machine.primitives.test_jobs import FAILURE, MAIL, held, ids, put, reserved, seen, taken
-from tests.machine.primitives.test_tasks import WallDrive, every
 from tests.machine.snapshots import reloaded
 
 
 @pytest.fixture
-def drive() -> WallDrive:
-    return WallDrive(Machine())
+def drive() -> Drive:
+    return Drive(Machine())
 
 
 def after(drive: Drive, ms: int) -> None:
@@ -238,193 +219,3 @@ class TestTurns:
         assert seen(drive, 2).blocked_by == job
         drive.one(CancelJob(job))
         assert seen(drive, 2).blocked_by is None
-
-
-class TestSchedules:
-    def schedule(self, drive: WallDrive, overlap: int = SKIP, **job: Any) -> None:
-        drive.one(replace(every(overlap), jobs=(("a", JobTemplate("mail", **job)),)))
-
-    def slots(self, drive: WallDrive, count: int = 1) -> list[Reservation]:
-        """Let slots pass, and reserve their jobs."""
-        for _ in range(count):
-            drive.slot(drive.wall_ms + 1_000)
-            drive.machine = reloaded(drive.machine)
-            drive.wall(drive.wall_ms + 1_000)
-        return taken(drive, limit=20, worker="w")
-
-    @pytest.mark.parametrize(("overlap", "started"), [(SKIP, 1), (BUFFER, 1), (ALLOW, 4)])
-    def test_overlap_applies_until_the_job_is_done(
-        self, drive: WallDrive, overlap: int, started: int
-    ) -> None:
-        self.schedule(drive, overlap)
-        jobs = self.slots(drive, 4)
-        assert [(job.name, job.body) for job in jobs] == [("a", b"a")] * started
-        task = drive.task()
-        assert (task.state, task.token, [run.job for run in task.runs]) == ("held", None, ids(jobs))
-        drive.ask(*(DeleteJob(job.job, job.token) for job in jobs))
-        assert len(taken(drive)) == (overlap == BUFFER)
-        last_run = drive.task().last_run
-        assert last_run is not None
-        assert (last_run.result, last_run.worker) == ("finished", "w")
-
-    def test_a_job_that_is_given_up_is_a_failed_run_and_blocks_no_later_one(
-        self, drive: WallDrive
-    ) -> None:
-        drive.one(SetTube("mail", 1))
-        self.schedule(drive, key="k", group="g")
-        (job,) = self.slots(drive)
-        drive.one(FailJob(job.job, job.token, error=FAILURE))
-        task = drive.task()
-        assert (task.state, task.failures, drive.machine.tasks.runs.failed) == ("failed", 1, 1)
-        assert task.last_error is not None
-        assert task.last_error.type == FAILURE.type
-        assert ids(self.slots(drive)) == [2]
-        assert (drive.machine.tasks.runs.failed, drive.task().skipped) == (0, 0)
-        assert seen(drive, job.job).last_error is not None
-
-    def test_a_retry_is_part_of_the_run_and_the_task_can_set_its_limit(
-        self, drive: WallDrive
-    ) -> None:
-        command = replace(every(), jobs=(("a", JobTemplate("mail")),))
-        drive.one(replace(command, tasks=(replace(command.tasks[0], max_failures=2),)))
-        (job,) = self.slots(drive)
-        drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
-        assert drive.task().state == "delayed"
-        assert drive.one(RunTask("p", "a")) == TaskRan("p", "a", "started")
-        assert fail(drive).state == "failed"
-        # Neither creates a run for the runners of the pool.
-        drive.ask(command, RunTask("p", "a"))
-        assert [run.job for run in drive.task().runs] == [2]
-
-    def test_a_job_that_an_operator_retries_is_a_run_again(self, drive: WallDrive) -> None:
-        self.schedule(drive)
-        (job,) = self.slots(drive)
-        drive.one(FailJob(job.job, job.token, error=FAILURE))
-        drive.one(RetryJobs("mail"))
-        (again,) = self.slots(drive)
-        assert (again.job, drive.task().skipped) == (job.job, 1)
-
-    def test_retried_runs_do_not_overlap(self, drive: WallDrive) -> None:
-        self.schedule(drive)
-        for _ in range(4):
-            (job,) = self.slots(drive)
-            drive.one(FailJob(job.job, job.token, error=FAILURE))
-        drive.one(RetryJobs("mail"))
-        for id in range(1, 5):
-            (job,) = self.slots(drive)
-            assert job.job == id
-            drive.one(DeleteJob(job.job, job.token))
-        assert ids(self.slots(drive)) == [5]
-
-    def test_a_retried_run_does_not_block_the_run_that_it_waits_for(self, drive: WallDrive) -> None:
-        drive.one(SetTube("mail", 1))
-        self.schedule(drive, group="g")
-        (job,) = self.slots(drive)
-        drive.ask(FailJob(job.job, job.token), RunTask("p", "a"), KickJob(job.job))
-        (current,) = taken(drive, limit=9)
-        drive.one(DeleteJob(current.job, current.token))
-        assert (current.job, ids(taken(drive))) == (2, [1])
-
-    def test_a_run_whose_job_is_refused_has_failed(
-        self, drive: WallDrive, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        monkeypatch.setattr(limits, "JOBS_MAX", 1)
-        job, token = held(drive, key="k")
-        self.schedule(drive, key="k")
-        assert (self.slots(drive), drive.task().state) == ([], "scheduled")
-        drive.one(FailJob(job, token))
-        assert (self.slots(drive, 2), drive.task().state) == ([], "failed")
-        error = drive.task().last_error
-        assert (error.type, "limit of jobs" in error.message) == ("queue_full", True)
-        assert "limit of" not in str([*drive.machine.dump()]), "a stored text could never change"
-        drive.one(CancelJob(job))
-        assert (ids(self.slots(drive)), drive.machine.tasks.runs.failed) == ([2], 0)
-
-    @pytest.mark.parametrize(("overlap", "expected"), [(SKIP, [1]), (BUFFER, [1]), (ALLOW, [1, 2])])
-    def test_a_slot_ends_the_backoff_and_then_follows_overlap(
-        self, drive: WallDrive, overlap: int, expected: list[int]
-    ) -> None:
-        self.schedule(drive, overlap, retry=Retry(delay_ms=3_600_000))
-        (job,) = self.slots(drive)
-        drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
-        assert ids(self.slots(drive)) == expected
-        assert (drive.task().buffered_slot_ms is not None) == (overlap == BUFFER)
-
-    def test_a_slot_does_not_end_a_delay_without_an_error(self, drive: WallDrive) -> None:
-        self.schedule(drive)
-        for error in FAILURE, None:
-            (job,) = self.slots(drive)
-            drive.one(ReleaseJob(job.job, job.token, delay_ms=3_600_000, error=error))
-        assert self.slots(drive) == []
-
-    def test_a_slot_ends_the_backoff_of_a_runner_but_no_other_delay(self, drive: WallDrive) -> None:
-        (session,) = drive.open(10**9)
-        drive.one(every())
-        for error in FAILURE, FAILURE, FAILURE, None:
-            self.slots(drive)
-            (run,) = drive.one(Work(session, "p")).tasks
-            drive.one(ReleaseTasks(session, "p", (("a", run.token),), 3_600_000, error))
-        self.slots(drive)
-        assert (drive.task().state, [*drive.machine.tasks.pools["p"].failing]) == ("delayed", ["a"])
-
-    @pytest.mark.parametrize("end", [None, PauseTask("p", "a", True), RemoveTask("p", "a")])
-    def test_a_schedule_is_failing_from_the_third_failure_in_a_row(
-        self, drive: WallDrive, end: Any
-    ) -> None:
-        self.schedule(drive, retry=Retry(2))
-        for _ in range(3):
-            assert not drive.machine.tasks.pools["p"].failing
-            (job,) = self.slots(drive)
-            drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
-        (job,) = self.slots(drive)
-        pool = drive.machine.tasks.pools["p"]
-        assert [*pool.failing] == ["a"]
-        drive.one(end or DeleteJob(job.job, job.token))
-        assert not pool.failing
-
-    def test_a_schedule_keeps_its_newest_ten_failed_jobs(self, drive: WallDrive) -> None:
-        drive.ask(SetTube("mail", 1), FailJob(*held(drive)))
-        self.schedule(drive, key="k", group="g")
-        for _ in range(13):
-            (job,) = self.slots(drive)
-            drive.one(FailJob(job.job, job.token, error=FAILURE))
-        assert [*drive.machine.jobs.store.jobs] == [1, *range(5, 15)]
-        (job,) = self.slots(drive)
-        batched = drive.one(Batch((FailJob(job.job, job.token), CancelJob(5)), atomic=True))
-        assert batched.outcomes[1].cancelled
-
-    def test_a_job_can_be_given_up_with_an_error_before_its_first_attempt(
-        self, drive: WallDrive
-    ) -> None:
-        self.schedule(drive)
-        drive.ask(RunTask("p", "a"), FailJob(1, 0, error=FAILURE, force=True))
-        assert (drive.task().state, invariants.summary(drive.machine)) == ("failed", [])
-
-    @pytest.mark.parametrize("end", [CancelJob(1), DeleteJob(1), PurgeTube("mail")])
-    def test_a_job_that_is_removed_ends_its_run(self, drive: WallDrive, end: Any) -> None:
-        self.schedule(drive)
-        drive.ask(RunTask("p", "a"), end)
-        assert drive.task().runs == []
-        assert ids(self.slots(drive)) == [2]
-
-    def test_a_task_that_is_put_again_does_not_overlap_its_old_job(self, drive: WallDrive) -> None:
-        self.schedule(drive)
-        self.slots(drive)
-        drive.one(RemoveTask("p", "a"))
-        self.schedule(drive)
-        assert self.slots(drive) == []
-
-    def test_a_buffered_slot_cannot_make_an_atomic_batch_fail(self, drive: WallDrive) -> None:
-        self.schedule(drive, BUFFER, key="k")
-        (job,) = self.slots(drive, 2)
-        commands = (DeleteJob(job.job, job.token), put(key="other"))
-        batched = drive.one(Batch(commands, atomic=True))
-        assert isinstance(batched, Batched)
-        assert batched.outcomes[1] == JobPut(2, "mail", "ready")
-        assert ids(taken(drive, limit=9)) == [2, 3]
-
-    def test_a_job_without_a_worker_makes_its_schedule_late(self, drive: WallDrive) -> None:
-        self.schedule(drive)
-        drive.wall(5_000)
-        drive.one(RunTask("p", "a"))
-        assert late_ms(drive.machine, drive.machine.tasks.pools["p"], 65_000) == 60_000

@@ -1,41 +1,35 @@
-"""Jobs: groups, rates, replacing, finished jobs, retries in bulk, and jobs of schedules."""
+"""Jobs: groups, rates, replacing, finished jobs, and retries in bulk."""
 
 from __future__ import annotations
 
 import random
 
 import pytest
-from msgspec.structs import replace
 
-from coterie.api.access import SetRole, SetToken
-from coterie.api.batch import Batch, Batched, BatchUnfit
+from coterie.api.batch import Batch, BatchUnfit
 from coterie.api.jobs import (
     CancelJob,
     DeleteJob,
     FailJob,
     JobNotFound,
-    JobPut,
     KickJob,
     PutJob,
     Rate,
     ReleaseJob,
     Reserved,
     ReserveJobs,
-    Retry,
     RetryJobs,
     SetTube,
 )
-from coterie.api.tasks import ALLOW, JobTemplate, PutTasks, RunTask, TaskRan
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive, set_steps
 from tests.machine.primitives.test_jobs import FAILURE, MAIL, held, ids, put, reserved, seen, taken
-from tests.machine.primitives.test_tasks import WallDrive, every
 from tests.machine.snapshots import reloaded
 
 
 @pytest.fixture
-def drive() -> WallDrive:
-    return WallDrive(Machine())
+def drive() -> Drive:
+    return Drive(Machine())
 
 
 def kept(drive: Drive) -> list[int]:
@@ -173,42 +167,3 @@ def test_earlier_attempts_and_delays_are_not_a_backlog(drive: Drive) -> None:
     drive.ask(CancelJob(job + 1))
     drive.at(drive.machine.now_ms + 30)
     assert behind_ms() == 30
-
-
-class TestSchedules:
-    def test_the_job_counts_for_the_principal_and_its_ceiling(self, drive: WallDrive) -> None:
-        drive.principal = "ann"
-        drive.ask(
-            replace(every(ALLOW), jobs=(("a", JobTemplate("mail")),)),
-            SetToken("a", "0" * 64, "ann", ("reader",)),
-        )
-        drive.principal = "bob"
-        used = drive.machine.core.accounts.of("ann").total
-        drive.one(SetRole("reader", (), memory_limit=used + 3_950))  # A tube and one job.
-        outcomes = drive.ask(RunTask("p", "a"), RunTask("p", "a"))
-        assert outcomes == [TaskRan("p", "a", "started"), TaskRan("p", "a", "skipped")]
-        assert drive.machine.core.accounts.of("ann").numbers["jobs"] == 1
-
-    @pytest.mark.parametrize("change", [every(paused=True), every(every_ms=2_000)])
-    def test_a_due_slot_cannot_make_an_atomic_batch_fail(
-        self, drive: WallDrive, change: PutTasks
-    ) -> None:
-        jobs = (("a", JobTemplate("mail", key="k")),)
-        drive.one(replace(every(), jobs=jobs))
-        drive.slot(1_000, jitter_ms=500)
-        drive.wall(1_000)
-        batched = drive.one(Batch((replace(change, jobs=jobs), put(key="k")), atomic=True))
-        assert isinstance(batched, Batched)
-        assert batched.outcomes[1] == JobPut(1, "mail", "ready")
-        assert (drive.task().fired, drive.task().skipped) == (0, 1)
-
-
-def test_each_setting_keeps_an_empty_tube() -> None:
-    """A new setting was lost there, because the tube had its own list of settings."""
-    examples = {"rate": Rate(1, 1_000), "retry": Retry(3), "failed_blocks_group": False}
-    for name in {*SetTube.__struct_fields__} - {"tube", "named"}:
-        drive, value = Drive(), examples.get(name, 1)
-        assert getattr(drive.one(SetTube("mail", **{name: value})), name) == value
-        assert getattr(reloaded(drive.machine).jobs.views.tube("mail", 0), name) == value
-        drive.one(SetTube("mail"))
-        assert not drive.machine.jobs.views.names

@@ -1,4 +1,4 @@
-"""Tasks: shares, holders, tokens, schedules."""
+"""Tasks: shares, holders, tokens."""
 
 from __future__ import annotations
 
@@ -12,8 +12,6 @@ from coterie.api.schema.base import (
     SESSION_OBJECTS,
     Abandon,
     Abandoned,
-    Command,
-    Outcome,
     Queued,
     QueueFull,
     SessionExpired,
@@ -21,13 +19,9 @@ from coterie.api.schema.base import (
 )
 from coterie.api.sessions import CloseSession, SessionClosed
 from coterie.api.tasks import (
-    ALLOW,
-    BUFFER,
-    SKIP,
     FinishTasks,
     LeavePool,
     NewTask,
-    PauseTask,
     PoolLeft,
     PoolNotFound,
     PoolRemoved,
@@ -36,15 +30,6 @@ from coterie.api.tasks import (
     ReleaseTasks,
     RemovePool,
     RemoveTask,
-    RunTask,
-    Schedule,
-    SetSlot,
-    SlotSet,
-    SlotVoid,
-    TaskNotFound,
-    TaskNotScheduled,
-    TaskPaused,
-    TaskRan,
     TasksFinished,
     TasksPut,
     TasksReleased,
@@ -53,7 +38,7 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.wire import cbor, snapshot
-from tests.machine.drive import Drive, set_steps
+from tests.machine.drive import Drive
 from tests.machine.snapshots import load_checked, load_exactly
 
 
@@ -62,13 +47,8 @@ def given_back(worked: Worked) -> tuple[tuple[str, int], ...]:
     return tuple((task.id, task.token) for task in worked.given_back)
 
 
-class WallDrive(Drive):
-    """A state machine with a wall clock that the test sets."""
-
-    def wall(self, wall_ms: int) -> None:
-        """Set the wall clock, and apply an empty entry."""
-        self.wall_ms = wall_ms
-        self.at(self.machine.now_ms)
+class PoolDrive(Drive):
+    """A state machine with the pool p."""
 
     def work(self, session: str, **more: Any) -> Worked:
         """Request tasks of pool p."""
@@ -90,13 +70,6 @@ class WallDrive(Drive):
         assert isinstance(view, TaskView)
         return view
 
-    def slot(self, slot_ms: int | None, jitter_ms: int = 0, missed: int = 0) -> Outcome:
-        """Set the next slot of the only schedule that needs one."""
-        (wanted,) = self.machine.tasks.slot_requests()
-        return self.one(
-            SetSlot(wanted.pool, wanted.task, wanted.revision, slot_ms, jitter_ms, missed)
-        )
-
     def events(self) -> list[tuple[str, str | None, object]]:
         """Return the events of tasks in the last entry."""
         return [
@@ -107,36 +80,19 @@ class WallDrive(Drive):
 
 
 def put(*ids: str, **more: Any) -> PutTasks:
-    """Put one-time tasks into pool p."""
+    """Put tasks into pool p."""
     return PutTasks("p", tuple(NewTask(id) for id in ids), **more)
-
-
-def every(
-    overlap: int = SKIP, catchup_ms: int = 100, paused: bool | None = None, every_ms: int = 1_000
-) -> PutTasks:
-    """Put task a into pool p with a schedule, whose content does not matter here."""
-    schedule = Schedule(every_ms, 0, "", "", overlap, catchup_ms, 0)
-    return PutTasks("p", (NewTask("a", None, True, schedule, paused),))
-
-
-def scheduled(overlap: int = SKIP, catchup_ms: int = 100) -> WallDrive:
-    """Return a state machine at wall time 1000 with task a, whose next slot is 2000."""
-    drive = WallDrive()
-    drive.wall_ms = 1_000
-    drive.one(every(overlap, catchup_ms))
-    assert drive.slot(2_000) == SlotSet()
-    return drive
 
 
 class TestPut:
     def test_the_last_one_of_repeated_tasks_counts(self) -> None:
-        drive = WallDrive()
+        drive = PoolDrive()
         twice = PutTasks("p", (NewTask("a", b"1"), NewTask("a", b"2")))
         assert drive.one(twice) == TasksPut("p", 1, 0, 0, 0, 1)
         assert drive.task().data == b"2"
 
     def test_settings_of_the_pool_remain_until_they_are_changed(self) -> None:
-        drive = WallDrive()
+        drive = PoolDrive()
         drive.ask(put(cap=2, give_back=True), put("a"), put(cap=0))
         info = drive.machine.tasks.view("p", 0)
         assert info is not None
@@ -144,7 +100,7 @@ class TestPut:
 
     def test_new_data_does_not_release_a_task(self) -> None:
         """The holder gets the data with its next request, with the same token."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a"))
         before = drive.work(session).tasks[0]
@@ -155,8 +111,8 @@ class TestPut:
     @pytest.mark.parametrize("end", ["fails", "fails for good", "is delayed", "expires"])
     @pytest.mark.parametrize("is_put_first", [True, False])
     def test_a_task_with_new_data_runs_again(self, end: str, is_put_first: bool) -> None:
-        """Immediately and with all attempts, whether it is put before or after the end of the run."""
-        drive = WallDrive()
+        """Immediately and with all attempts, whether it is put before or after the end of the attempt."""
+        drive = PoolDrive()
         old, other = drive.open(100, 9000)
         most = 2 if end == "is delayed" else 1
         drive.ask(PutTasks("p", (NewTask("a", b"bad", max_failures=most),)))
@@ -181,7 +137,7 @@ class TestPut:
 
     def test_replace_removes_held_tasks(self) -> None:
         """The holder gets an event, and cannot finish the task."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a", "b"))
         held = drive.held(session)
@@ -196,7 +152,7 @@ class TestPut:
         monkeypatch.setattr(limits, "POOLS_MAX", 2)
         monkeypatch.setattr(limits, "TASKS_PER_POOL_MAX", 2)
         monkeypatch.setattr(limits, "TASKS_MAX", 3)
-        drive = WallDrive()
+        drive = PoolDrive()
         assert drive.one(put("a", "b", "c")) == QueueFull("tasks of a pool", 2)
         assert drive.machine.counts().pools == 0
         drive.ask(put("a", "b"))
@@ -212,7 +168,7 @@ class TestPut:
 class TestShares:
     def test_the_share_is_rounded_up(self) -> None:
         """Two workers get four and three of seven tasks."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put(*"abcdefg"))
         assert drive.work(one, limit=1).share == 7
@@ -220,21 +176,21 @@ class TestShares:
         assert drive.ids(one) == ["a", "f", "g"]
 
     def test_oldest_tasks_first(self) -> None:
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("z"), put("a", "m"))
         assert drive.ids(session) == ["z", "a", "m"]
 
     def test_a_repeated_request_returns_held_tasks(self) -> None:
         """With the same tokens, because the first response may be lost."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a", "b"))
         assert drive.work(session) == drive.work(session)
 
     def test_a_limit_of_zero_only_joins_the_pool(self) -> None:
         """It returns no new tasks and does not wait, but the session counts for the shares."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(10_000, 10_000)
         drive.one(put("a", "b", "c", "d"))
         assert drive.ids(two, limit=0, wait_ms=1_000) == []
@@ -246,7 +202,7 @@ class TestShares:
         assert drive.machine.core.parked == 0
 
     def test_the_share_is_limited_by_cap_and_limit(self) -> None:
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put(*"abcd", cap=3))
         assert drive.ids(session, limit=2) == ["a", "b"]
@@ -255,7 +211,7 @@ class TestShares:
 
     def test_surplus_tasks_remain_without_give_back(self) -> None:
         """As in go-session-lock: new workers only get free tasks."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a", "b"))
         assert drive.ids(one) == ["a", "b"]
@@ -264,7 +220,7 @@ class TestShares:
 
     def test_surplus_tasks_are_given_back(self) -> None:
         """The newest ones first. Those of a front are free at once, and keep their age."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two, three = drive.open(1000, 1000, 1000)
         drive.ask(put(*"abcde", give_back=True))
         held = drive.held(one)
@@ -280,7 +236,7 @@ class TestShares:
 
     def test_a_smaller_cap_reclaims_tasks(self) -> None:
         """With give-back."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put(*"abc", give_back=True))
         drive.work(session)
@@ -288,7 +244,7 @@ class TestShares:
         assert drive.ids(session) == ["a"]
 
     def test_ended_sessions_do_not_count(self) -> None:
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(100, 1000, now_ms=0)
         drive.ask(put("a", "b"))
         drive.ask(Work(one, "p", 1), Work(two, "p", 1))
@@ -298,7 +254,7 @@ class TestShares:
 
     def test_work_renews_the_session(self) -> None:
         """Unless it has reached its deadline."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(100, now_ms=0)
         drive.ask(put("a"))
         drive.ask(Work(session, "p"), now_ms=60)
@@ -308,7 +264,7 @@ class TestShares:
     def test_the_number_of_workers_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Existing workers continue."""
         monkeypatch.setattr(limits, "WORKERS_PER_POOL_MAX", 1)
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a"))
         drive.work(one)
@@ -321,7 +277,7 @@ class TestShares:
         """A pool and each task count."""
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 3)
         monkeypatch.setattr(limits, "TASKS_PER_WORKER_MAX", 10)
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put(*"abcd"))
         assert drive.ids(session) == ["a", "b"]
@@ -333,7 +289,7 @@ class TestShares:
     ) -> None:
         """The share can be larger."""
         monkeypatch.setattr(limits, "TASKS_PER_WORKER_MAX", 2)
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put(*"abcd"))
         assert drive.ids(session) == ["a", "b"]
@@ -342,7 +298,7 @@ class TestShares:
 class TestWaiting:
     def test_a_worker_waits_for_a_task(self) -> None:
         """A new task goes to the first waiter."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put())
         assert drive.one(Work(one, "p", None, 500)) == Queued("p", 1)
@@ -354,7 +310,7 @@ class TestWaiting:
 
     def test_a_holder_does_not_wait(self) -> None:
         """It gets the tasks that it holds."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a"))
         assert drive.ids(session, wait_ms=500) == ["a"]
@@ -362,7 +318,7 @@ class TestWaiting:
 
     def test_new_tasks_are_shared_among_waiters(self) -> None:
         """In one step."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put())
         drive.ask(Work(one, "p", None, 500), Work(two, "p", 1, 500))
@@ -372,7 +328,7 @@ class TestWaiting:
 
     def test_tasks_of_an_ended_session_go_to_waiters(self) -> None:
         """In the same step."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(100, 1000, now_ms=0)
         drive.ask(put("a"))
         drive.work(one)
@@ -383,17 +339,17 @@ class TestWaiting:
         assert [what for what, _, _ in drive.events()] == ["left", "lost", "granted"]
 
     def test_a_waiter_that_ends_at_the_same_time_gets_no_task(self) -> None:
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(100, 100, now_ms=0)
         drive.ask(put("a"))
         drive.work(one)
         drive.ask(Work(two, "p", None, 500))
         assert drive.at(100) == [SessionExpired(two)]
-        assert drive.task().runs[0].holder is None
+        assert drive.task().holder is None
 
     def test_returned_tasks_go_to_waiters(self) -> None:
         """After the release by the previous holder."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a", "b", give_back=True))
         drive.work(one)
@@ -406,17 +362,17 @@ class TestWaiting:
 
     def test_an_abandoned_wait_leaves_the_queue(self) -> None:
         """The session remains a worker."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put())
         drive.ask(Work(session, "p", None, 500))
         assert drive.ask(Abandon(3)) == [Withdrawn(), Abandoned()]
         drive.ask(put("a"))
-        assert drive.task().runs[0].holder is None
+        assert drive.task().holder is None
 
     def test_a_second_wait_shares_the_queue_entry(self) -> None:
         """Both get the same outcome, with the limit of the first one."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put())
         drive.ask(Work(session, "p", 1, 500))
@@ -429,7 +385,7 @@ class TestWaiting:
     def test_the_number_of_waits_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """The session does not join the pool."""
         monkeypatch.setattr(limits, "PARKED_MAX", 0)
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put())
         assert drive.one(Work(session, "p", None, 500)) == QueueFull("parked requests", 0)
@@ -439,7 +395,7 @@ class TestWaiting:
 class TestFinish:
     def test_a_stale_token_is_refused(self) -> None:
         """After the end of the session, and with another session."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(100, 1000, now_ms=0)
         drive.ask(put("a"))
         held = drive.held(one)
@@ -454,7 +410,7 @@ class TestFinish:
         )
 
     def test_the_token_of_another_session_is_refused(self) -> None:
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a"))
         held = drive.held(one)
@@ -464,7 +420,7 @@ class TestFinish:
 
     def test_finish_without_session_and_token(self) -> None:
         """For clients of go-session-lock, which only know ids. Any task is accepted."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a", "b"))
         drive.work(session, limit=1)
@@ -480,7 +436,7 @@ class TestFinish:
 
     def test_released_tasks_move_to_the_end_of_the_queue(self) -> None:
         """So a task that always fails does not block others."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a", "b", cap=1))
         held = drive.held(one)
@@ -492,7 +448,7 @@ class TestFinish:
 
     def test_leave_a_pool(self) -> None:
         """All tasks are released, and waits end. A repeat succeeds."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a", "b"))
         drive.work(one)
@@ -512,15 +468,15 @@ class TestFinish:
 class TestRemove:
     def test_delete_a_pool(self) -> None:
         """With workers, tasks, waits and deadlines."""
-        drive = scheduled()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
-        drive.ask(put("b"))
-        drive.work(one)
+        drive.ask(put("a", "b"))
+        drive.ask(ReleaseTasks(one, "p", drive.held(one)[:1], 5_000))
         drive.ask(Work(two, "p", None, 500))
         assert drive.ask(RemovePool("p")) == [PoolNotFound("p"), PoolRemoved("p", 2)]
         counts = drive.machine.counts()
         assert (counts.pools, counts.tasks, counts.pool_workers, counts.parked) == (0, 0, 0, 0)
-        assert drive.machine.next_wall_ms() is None
+        assert drive.machine.next_deadline_ms() == 1_000
         drive.ask(ReleaseTasks(one, "p", given_back(drive.work(one))))
         assert drive.one(Work(one, "p")) == PoolNotFound("p")
         for session in (one, two):
@@ -530,256 +486,15 @@ class TestRemove:
         assert drive.one(RemovePool("p")) == PoolNotFound("p")
 
 
-class TestSlots:
-    def test_a_scheduled_task_waits_for_its_slot(self) -> None:
-        """Until then, it does not count for the shares."""
-        drive = WallDrive()
-        drive.wall_ms = 1_000
-        (session,) = drive.open(10**6)
-        drive.ask(every())
-        (wanted,) = drive.machine.tasks.slot_requests()
-        assert (wanted.pool, wanted.task, wanted.after_ms) == ("p", "a", 1_000)
-        assert drive.slot(2_000, 30) == SlotSet()
-        assert drive.machine.tasks.slot_requests() == []
-        assert drive.machine.next_wall_ms() == 2_030
-        assert drive.work(session).share == 0
-        drive.wall(2_029)
-        assert drive.ids(session) == []
-        drive.wall(2_030)
-        assert [task.slot_ms for task in drive.work(session).tasks] == [2_000]
-
-    def test_slots_increase(self) -> None:
-        """Also if the clock is set back."""
-        drive = scheduled(ALLOW)
-        drive.wall(2_000)
-        drive.wall(500)
-        (wanted,) = drive.machine.tasks.slot_requests()
-        assert wanted.after_ms == 2_000
-        assert drive.slot(2_000) == SlotVoid()
-        assert drive.slot(1_500) == SlotVoid()
-        assert drive.slot(3_000) == SlotSet()
-        drive.wall(2_999)
-        assert drive.task().fired == 1
-        drive.wall(3_000)
-        assert drive.task().fired == 2
-
-    def test_only_the_first_slot_is_accepted(self) -> None:
-        """Two leaders may have calculated one."""
-        drive = WallDrive()
-        drive.ask(every())
-        (wanted,) = drive.machine.tasks.slot_requests()
-        answer = SetSlot("p", "a", wanted.revision, 50)
-        assert drive.one(answer) == SlotSet()
-        assert drive.one(answer) == SlotVoid()
-        drive.ask(RemoveTask("p", "a"), every())
-        assert drive.one(answer) == SlotVoid()
-        assert drive.one(SetSlot("p", "x", 1, 50)) == SlotVoid()
-        assert drive.one(SetSlot("q", "a", 1, 50)) == SlotVoid()
-
-    def test_schedules_without_a_slot_are_in_order(self) -> None:
-        """Of increasing revisions."""
-        drive = WallDrive()
-        schedule = Schedule(1, 0, "", "", SKIP, 1, 0)
-        drive.ask(PutTasks("p", tuple(NewTask(id, schedule=schedule) for id in "cab")))
-        asked = drive.machine.tasks.slot_requests()
-        assert [wanted.task for wanted in asked] == ["c", "a", "b"]
-        assert drive.machine.tasks.slot_requests(asked[0].revision, 1) == asked[1:2]
-
-    def test_a_late_slot_is_missed(self) -> None:
-        """If it is older than the catch-up window."""
-        drive = scheduled(catchup_ms=100)
-        drive.wall(2_101)
-        assert (drive.task().fired, drive.task().missed) == (0, 1)
-        drive.slot(3_000, 50)
-        drive.wall(3_150)
-        assert (drive.task().fired, drive.task().missed) == (1, 1)
-
-    def test_many_due_slots_are_spread_over_entries(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Also on nodes that are behind."""
-        drive = WallDrive()
-        drive.wall_ms = 1_000
-        schedule = Schedule(1_000, 0, "", "", SKIP, 100, 0)
-        drive.one(PutTasks("p", tuple(NewTask(id, schedule=schedule) for id in "abcde")))
-        asked = drive.machine.tasks.slot_requests()
-        drive.ask(*(SetSlot(one.pool, one.task, one.revision, 2_000) for one in asked))
-        set_steps(monkeypatch, 20)
-        fired = []
-        for _ in range(3):
-            assert drive.machine.next_wall_ms() == 2_000
-            drive.machine = load_checked(drive.machine.dump())
-            drive.wall(2_050)
-            fired.append([task for what, _, task in drive.events() if what == "fired"])
-        assert fired == [["a", "b"], ["c", "d"], ["e"]]
-        assert drive.machine.next_wall_ms() is None
-
-    def test_missed_slots_are_counted(self) -> None:
-        """The leader reports their number."""
-        drive = WallDrive()
-        drive.ask(every())
-        drive.slot(5_000, missed=7)
-        assert drive.task().missed == 7
-        assert drive.events() == [("missed", None, "a")]
-
-    def test_a_schedule_can_end(self) -> None:
-        """A new schedule starts again."""
-        drive = WallDrive()
-        drive.ask(every())
-        assert drive.slot(None) == SlotSet()
-        assert (drive.machine.tasks.slot_requests(), drive.task().state) == ([], "over")
-        drive.ask(every(every_ms=2_000))
-        assert (len(drive.machine.tasks.slot_requests()), drive.task().state) == (1, "scheduled")
-
-    def test_a_finished_scheduled_task_remains(self) -> None:
-        """It waits for its next slot."""
-        drive = scheduled()
-        (session,) = drive.open(10**6)
-        drive.wall(2_000)
-        held = drive.held(session)
-        assert drive.one(FinishTasks(session, "p", held)) == TasksFinished("p", ("a",), ())
-        assert drive.one(FinishTasks(session, "p", held)) == TasksFinished(
-            "p", (), (RefusedTask("a", "not_holder", None),)
-        )
-        assert drive.task().runs == []
-
-
-class TestOverlap:
-    def three_slots(self, overlap: int) -> WallDrive:
-        """Let three slots pass during a run."""
-        drive = scheduled(overlap)
-        for slot_ms in (2_000, 3_000, 4_000):
-            drive.wall(slot_ms)
-            drive.slot(slot_ms + 1_000)
-        return drive
-
-    def test_overlap_skip(self) -> None:
-        """The other slots are counted."""
-        task = self.three_slots(SKIP).task()
-        assert ([run.slot_ms for run in task.runs], task.skipped) == ([2_000], 2)
-
-    def test_overlap_buffer(self) -> None:
-        """One more run starts after the current one."""
-        drive = self.three_slots(BUFFER)
-        assert (drive.task().buffered_slot_ms, drive.task().skipped) == (3_000, 1)
-        (session,) = drive.open(10**6)
-        drive.ask(FinishTasks(session, "p", drive.held(session)))
-        task = drive.task()
-        assert ([run.slot_ms for run in task.runs], task.buffered_slot_ms) == ([3_000], None)
-        assert (task.fired, task.skipped) == (2, 1)
-
-    def test_overlap_allow(self) -> None:
-        """Each run has its own holder and token."""
-        drive = self.three_slots(ALLOW)
-        one, two = drive.open(10**6, 10**6)
-        drive.ask(Work(two, "p", 1))
-        worked = drive.work(one)
-        assert worked.share == 2
-        assert [task.slot_ms for task in worked.tasks] == [3_000, 4_000]
-        held = tuple((task.id, task.token) for task in worked.tasks)
-        assert drive.one(FinishTasks(one, "p", held[:1])) == TasksFinished("p", ("a",), ())
-        assert [run.slot_ms for run in drive.task().runs] == [2_000, 4_000]
-
-    def test_overlap_allow_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Further slots are skipped."""
-        monkeypatch.setattr("coterie.machine.primitives.tasks.slots.RUNS_PER_TASK_MAX", 2)
-        task = self.three_slots(ALLOW).task()
-        assert (len(task.runs), task.skipped) == (2, 1)
-
-
-class TestManualRuns:
-    def test_run_a_task_manually(self) -> None:
-        """The schedule does not change."""
-        drive = scheduled(BUFFER)
-        drive.wall_ms = 1_500
-        whats = [drive.one(RunTask("p", "a")) for _ in range(3)]
-        assert whats == [TaskRan("p", "a", what) for what in ("started", "buffered", "skipped")]
-        assert [run.slot_ms for run in drive.task().runs] == [1_500]
-        assert drive.task().next_slot_ms == 2_000
-
-    def test_a_paused_schedule_has_no_slots(self) -> None:
-        """They are not made up for. The task can be run manually."""
-        drive = scheduled()
-        assert drive.one(PauseTask("p", "a", True)) == TaskPaused("p", "a", True)
-        assert drive.machine.next_wall_ms() is None
-        drive.wall(9_000)
-        assert drive.one(RunTask("p", "a")) == TaskRan("p", "a", "started")
-        assert drive.one(PauseTask("p", "a", False)) == TaskPaused("p", "a", False)
-        (wanted,) = drive.machine.tasks.slot_requests()
-        assert wanted.after_ms == 9_000
-        assert drive.task().missed == 0
-
-    def test_a_repeated_pause_has_no_effect(self) -> None:
-        drive = WallDrive()
-        drive.ask(every())
-        before = drive.machine.tasks.slot_requests()
-        drive.ask(PauseTask("p", "a", False))
-        assert drive.machine.tasks.slot_requests() == before
-
-    def test_a_repeated_put_keeps_the_pause(self) -> None:
-        """Unless it has another value."""
-        drive = WallDrive()
-        drive.ask(every(paused=True))
-        assert drive.task().state == "paused"
-        assert drive.one(every()) == TasksPut("p", 0, 0, 1, 0, 1)
-        assert drive.one(every(paused=False)) == TasksPut("p", 0, 1, 0, 0, 1)
-        assert drive.task().state == "scheduled"
-
-    def test_only_schedules_can_be_paused(self) -> None:
-        drive = WallDrive()
-        drive.ask(put("a"))
-        commands: tuple[Command, ...] = (RunTask("p", "a"), PauseTask("p", "a", True))
-        for command in commands:
-            assert drive.one(command) == TaskNotScheduled("p", "a")
-        assert drive.one(RunTask("p", "x")) == TaskNotFound("p", "x")
-        assert drive.one(PauseTask("q", "x", True)) == PoolNotFound("q")
-
-
-class TestChangeOfSchedule:
-    def test_replace_a_schedule(self) -> None:
-        """The counters remain."""
-        drive = scheduled()
-        drive.wall(2_000)
-        drive.wall_ms = 500
-        assert drive.one(every(every_ms=7_000)) == TasksPut("p", 0, 1, 0, 0, 1)
-        (wanted,) = drive.machine.tasks.slot_requests()
-        assert (wanted.schedule.every_ms, wanted.after_ms) == (7_000, 2_000)
-        assert drive.task().fired == 1
-
-    def test_remove_a_schedule(self) -> None:
-        """The task runs once more, unless it is running."""
-        drive = scheduled()
-        drive.ask(put("a"))
-        assert (drive.machine.next_wall_ms(), len(drive.task().runs)) == (None, 1)
-        (session,) = drive.open(10**6)
-        drive.ask(FinishTasks(session, "p", drive.held(session)))
-        assert drive.machine.counts().tasks == 0
-
-    def test_add_a_schedule(self) -> None:
-        """A run in progress continues. Otherwise, the task waits for its first slot."""
-        drive = WallDrive()
-        (session,) = drive.open(10**6)
-        drive.ask(put("a"))
-        drive.ask(every())
-        assert drive.task().runs == []
-        drive.ask(RemoveTask("p", "a"), put("a"))
-        held = drive.held(session)
-        drive.ask(every())
-        assert drive.one(FinishTasks(session, "p", held)) == TasksFinished("p", ("a",), ())
-        assert drive.task().runs == []
-
-
-def busy() -> WallDrive:
+def busy() -> PoolDrive:
     """Return a state machine with all kinds of records about tasks."""
-    drive = WallDrive()
-    drive.wall_ms = 1_000
-    one, two, three = drive.open(10**6, 10**6, 10**6)
-    drive.ask(put("x", "y", "z", cap=2, give_back=True), every(ALLOW))
-    drive.slot(2_000, 5)
+    drive = PoolDrive()
+    one, two, three, four = drive.open(10**6, 10**6, 10**6, 10**6)
+    drive.ask(put("x", "y", "z", "a", cap=2, give_back=True))
     drive.ask(Work(one, "p"), Work(two, "p", 1))
     drive.ask(PutTasks("q", ()), Work(three, "q", 3, 500))
-    schedule = Schedule(0, 0, "* * * * *", "UTC", BUFFER, 100, 10)
-    drive.ask(PutTasks("r", (NewTask("s", b"\xff", False, schedule),)))
-    drive.ask(RunTask("r", "s"), RunTask("r", "s"), RunTask("r", "s"))
-    drive.ask(PutTasks("r", (NewTask("t", None, True, schedule, True),)))
+    drive.ask(PutTasks("r", (NewTask("s", b"\xff", False, permanent=True),)))
+    drive.ask(FinishTasks(four, "r", (("s", drive.one(Work(four, "r")).tasks[0].token),)))
     return drive
 
 
@@ -791,14 +506,13 @@ def plain(drive: Drive) -> list[Any]:
 class TestSnapshot:
     def test_a_loaded_machine_behaves_like_the_original(self) -> None:
         drive = busy()
-        loaded = WallDrive(load_checked(plain(drive)))
+        loaded = PoolDrive(load_checked(plain(drive)))
         loaded.seqs = dict(drive.seqs)
         assert plain(loaded) == plain(drive)
         assert loaded.machine.counts() == drive.machine.counts()
-        assert loaded.machine.next_wall_ms() == drive.machine.next_wall_ms() == 2_005
-        assert loaded.machine.tasks.slot_requests() == drive.machine.tasks.slot_requests()
+        assert loaded.machine.next_deadline_ms() == drive.machine.next_deadline_ms()
         for step in (drive, loaded):
-            step.wall(2_005)
+            step.at(2_005)
             step.ask(PutTasks("q", (NewTask("n"),)), CloseSession("1-s"))
         assert drive.outcomes == loaded.outcomes
         assert drive.machine.full_digest(cbor.encode) == loaded.machine.full_digest(cbor.encode)
@@ -815,22 +529,17 @@ class TestSnapshot:
             ("pool workers", 1, 1, "1-s"),
             ("pool workers", 0, 0, "nowhere"),
             ("pool workers", 2, 4, 0),
-            ("tasks", 0, 1, "zz"),
+            ("tasks", 0, 1, "y"),
             ("tasks", 0, 0, "nowhere"),
             ("tasks", 0, 2, "text"),
-            ("task timings", 0, 1, "nobody"),
-            ("task timings", 0, 3, True),
-            ("task timings", 0, 4, 99_999),
-            ("task timings", 0, 5, 5_000),
-            ("task timings", 0, 7, None),
-            ("task timings", 0, 8, True),
-            ("task timings", 0, 9, 5),
-            ("task runs", 0, 1, "nobody"),
-            ("task runs", 0, 2, 99),
-            ("task runs", 0, 4, "3-s"),
-            ("task runs", 0, 4, None),
-            ("task runs", 0, 5, 1),
-            ("task runs", 1, 5, 0),
+            ("tasks", 0, 9, 99),
+            ("tasks", 0, 10, "free"),
+            ("tasks", 0, 11, "3-s"),
+            ("tasks", 0, 11, None),
+            ("tasks", 0, 12, 1),
+            ("tasks", 1, 12, 0),
+            ("tasks", 3, 10, "blocked"),
+            ("tasks", 4, 14, -1),
             ("task places", 0, 0, "p"),
             ("task places", 0, 1, "1-s"),
             ("task places", 0, 2, 99),
@@ -848,7 +557,7 @@ class TestSnapshot:
             load_exactly(rows)
 
     def test_records_in_another_order_are_refused(self) -> None:
-        for table in ("pools", "pool workers", "tasks", "task timings", "task runs"):
+        for table in ("pools", "pool workers", "tasks"):
             rows = plain(busy())
             (row,) = (row for row in rows if row[0] == table)
             row[1].reverse()
@@ -858,7 +567,7 @@ class TestSnapshot:
 
 def test_blockers_are_holders_and_earlier_waiters() -> None:
     """With tokens and times, for `explain`."""
-    drive = WallDrive()
+    drive = PoolDrive()
     one, two, three = drive.open(1000, 1000, 1000)
     drive.ask(put("a"))
     ((_, token),) = drive.held(one)

@@ -22,7 +22,7 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.machine.primitives.tasks.pools import TaskPool
-from tests.machine.primitives.test_tasks import WallDrive, given_back, put
+from tests.machine.primitives.test_tasks import PoolDrive, given_back, put
 from tests.machine.snapshots import load_checked
 
 TAKE_AWAY = {
@@ -36,7 +36,7 @@ TAKE_AWAY = {
 class TestTakenAway:
     def test_its_holder_is_notified(self, how: str) -> None:
         """Its session shows it at once, and so does its next request for work."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a"))
         held = drive.held(session)
@@ -55,15 +55,15 @@ class TestTakenAway:
         self, how: str, stop: str
     ) -> None:
         """Otherwise two workers would do it at once."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 10_000, now_ms=0)
         drive.ask(put("a"))
         held = drive.held(one)
         drive.ask(TAKE_AWAY[how], put("a"))
         drive.machine = load_checked(drive.machine.dump())
         drive.work(one, limit=0)
-        assert "a" not in drive.ids(two, only=("a",))
-        assert drive.task().runs[0].state == "blocked"
+        assert "a" not in drive.ids(two)
+        assert drive.task().state == "blocked"
         stops: dict[str, Command] = {
             "release": ReleaseTasks(one, "p", held),
             "finish": FinishTasks(one, "p", held),
@@ -75,13 +75,13 @@ class TestTakenAway:
             drive.at(1000)
         else:
             drive.one(stops[stop])
-        assert drive.ids(two, only=("a",)) == ["a"]
+        assert drive.task().state == "free"
 
 
 class TestStopping:
     def test_a_release_confirms_it_and_a_finish_comes_too_late(self) -> None:
         """Also where the pool is gone."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a", "b"))
         (a, b) = drive.held(session)
@@ -93,7 +93,7 @@ class TestStopping:
 
     def test_a_waiting_worker_gets_it_immediately(self) -> None:
         """In the same step."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a"))
         held = drive.held(one)
@@ -104,7 +104,7 @@ class TestStopping:
 
     def test_clients_of_go_session_lock_finish_by_id_alone(self) -> None:
         """These clients have no tokens: a task that is put again is available at once."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a"))
         drive.work(one, stops_at_once=True)
@@ -113,7 +113,7 @@ class TestStopping:
         assert drive.ids(two) == ["a"]
 
     def test_a_finish_by_id_only_asks_a_native_worker_to_stop(self) -> None:
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a"))
         held = drive.held(one)
@@ -127,7 +127,7 @@ class TestStopping:
 class TestNewData:
     def test_the_new_version_of_a_task_in_progress_is_run(self) -> None:
         """Once its holder has finished the old one."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a"))
         held = drive.held(session)
@@ -140,7 +140,7 @@ class TestNewData:
 
     def test_handed_back_it_is_run_once(self) -> None:
         """Its next worker has the new data already."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put("a"))
         held = drive.held(session)
@@ -150,9 +150,9 @@ class TestNewData:
 
 
 class TestGiveBack:
-    def shared(self) -> tuple[WallDrive, str, str]:
+    def shared(self) -> tuple[PoolDrive, str, str]:
         """Four tasks for two workers, who hold two each."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put(*"abcd", give_back=True), Work(one, "p", 0), Work(two, "p", 0))
         assert (len(drive.ids(one)), len(drive.ids(two))) == (2, 2)
@@ -174,7 +174,7 @@ class TestGiveBack:
 
     def test_many_workers_are_looked_at_in_few_steps(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """This search blocks all nodes, so it must be short."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, *others = drive.open(*[10_000] * 300)
         drive.ask(put(*(f"t{number}" for number in range(100)), give_back=True))
         drive.work(one)
@@ -191,7 +191,7 @@ class TestGiveBack:
 
     def test_a_worker_keeps_them_until_it_has_stopped(self) -> None:
         """It may even finish them in time."""
-        drive = WallDrive()
+        drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put(*"abcd", give_back=True))
         held = drive.held(one)
@@ -205,7 +205,7 @@ class TestGiveBack:
 
     def test_a_share_is_no_larger_than_the_cap(self) -> None:
         """Which is what a worker gets."""
-        drive = WallDrive()
+        drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put(*"abcd", cap=2))
         assert drive.work(session).share == 2

@@ -42,7 +42,6 @@ type command struct {
 	Retry                                                   ms     `json:"retry_ms"`
 	MaxRun                                                  ms     `json:"max_run_ms"`
 	MaxFailures                                             *int64 `json:"max_failures"`
-	Every                                                   ms     `json:"every_ms"`
 	Grace                                                   ms     `json:"grace_ms"`
 }
 
@@ -61,7 +60,6 @@ var (
 	cancels  sync.Map // by the id of a command
 	objects  sync.Map // sessions, grants and services, by the id of their command
 	attempts sync.Map // by token
-	retries  = coterie.Retries{Delay: 100 * time.Millisecond}
 	output   sync.Mutex
 	ended    = make(chan struct{})
 )
@@ -222,11 +220,8 @@ func execute(ctx context.Context, c command) (object, error) {
 		}
 		byID := func(a, b coterie.PutResult) int { return cmp.Compare(a.Job, b.Job) }
 		return object{"in_order": slices.IsSortedFunc(results, byID)}, err
-	case "schedule":
-		task := api.TaskToPut{ID: c.Task, Data: c.Data}
-		if c.Every > 0 {
-			task.Schedule = &api.TaskSchedule{Every: c.Every.duration()}
-		}
+	case "put_task":
+		task := api.TaskToPut{ID: c.Task, Data: c.Data, Permanent: &c.Permanent}
 		_, err := coterie.Call(ctx, client, api.PutTasks{Pool: c.Pool, Tasks: []api.TaskToPut{task}})
 		return nil, err
 	case "work":
@@ -236,9 +231,13 @@ func execute(ctx context.Context, c command) (object, error) {
 				"created_at_ms": job.CreatedAt.UnixMilli(), "due_at_ms": job.DueAt.UnixMilli()})
 		}))
 	case "run":
+		retries := coterie.Retries{Delay: cmp.Or(c.Retry, 100).duration()}
+		if c.MaxFailures != nil {
+			retries.MaxFailures = *c.MaxFailures
+		}
 		config := coterie.RunnerConfig{Pool: c.Pool, Concurrency: c.Concurrency, TTL: c.TTL.duration(), MaxRunTime: c.MaxRun.duration(), Retries: retries}
 		serve(ctx, c, client.NewRunner(config, func(ctx context.Context, task *coterie.Task) error {
-			return handle(ctx, c, task.Token, task.Err, object{"task": task.ID, "data": task.Data})
+			return handle(ctx, c, task.Token, task.Err, object{"task": task.ID, "data": task.Data, "permanent": task.Permanent})
 		}))
 	case "elect":
 		config := coterie.CandidateConfig{Group: c.Group, Value: c.Value, TTL: c.TTL.duration()}

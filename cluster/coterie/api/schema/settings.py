@@ -36,8 +36,8 @@ class Settings:
 
     Args:
         names: the names of the settings, as in a command. A body has `x_ms` as `x`; for other differences, write `in_body=in_command`,
-            with commas between several fields. `a.b` is a part of the setting `a`. The position of a name
-            is its bit in `named`, which is in the log: add new ones at the end.
+            with commas between several fields. `a.b` is a part of the setting `a`, and comes after it. The position
+            of a name is its bit in `named`, which is in the log: add new ones at the end.
     """
 
     def __init__(self, *names: str) -> None:
@@ -55,32 +55,44 @@ class Settings:
         """Return whether a command leaves a setting as it is."""
         return not named & self._bits[name]
 
+    def names_part(self, named: int, part: str) -> bool:
+        """Return whether a command names any setting `part.x`."""
+        return any(named & bit for bit, _ in self._members[part])
+
     def split(self, body: S) -> tuple[S, int]:
         """Return a body with None for each absent setting, and `named` for its command."""
         named = 0
-        changes: dict[str, Any] = {}
         for part, members in self._members.items():
-            if given := getattr(body, part) if part else body:
-                absent = {} if part else changes
-                for bit, name in members:
-                    if getattr(given, name) is KEEP:
-                        absent[name] = None
-                    else:
-                        named |= bit
-                if part:
-                    changes[part] = replace(given, **absent)
-        return replace(body, **changes), named
+            if given := _part_of(body, part):
+                absent = {name: None for _, name in members if getattr(given, name) is KEEP}
+                named |= sum(bit for bit, name in members if name not in absent)
+                body = _changed(body, part, absent)
+        return body, named
 
     def merge(self, new: S, named: int, current: object | None) -> S:
         """Return `new` with the kept settings of an object, whose attributes have the same names."""
-        changes: dict[str, Any] = {}
         for part, fields in self._fields.items() if current is not None else ():
-            given, old = (getattr(new, part), getattr(current, part)) if part else (new, current)
+            given, old = _part_of(new, part), _part_of(current, part)
             # A request can have 1,000 tasks, and most of them are usually unchanged.
             if given is not None and old is not None and given != old:
-                values = {name: getattr(old, name) for bit, name in fields if not named & bit}
-                changes |= {part: replace(given, **values)} if part else values
-        return replace(new, **changes) if changes else new
+                kept = {name: getattr(old, name) for bit, name in fields if not named & bit}
+                new = _changed(new, part, kept)
+        return new
+
+
+def _part_of(value: Any, part: str) -> Any:
+    """Return the attribute with a path such as "job.retry", or None; for "", the value itself."""
+    for name in part.split(".") if part else ():
+        value = value and getattr(value, name)
+    return value
+
+
+def _changed(value: S, part: str, changes: dict[str, Any]) -> S:
+    """Return a value with changes to the part with this path."""
+    if part and changes:
+        name, _, inner = part.partition(".")
+        changes = {name: _changed(getattr(value, name), inner, changes)}
+    return replace(value, **changes) if changes else value
 
 
 def if_named(value: T | None, default: T) -> T | None:

@@ -123,11 +123,13 @@ def verify(file: Path, output: str | None) -> None:
     """
     from coterie.api.schema.levels import LevelNotSupported
     from coterie.machine import invariants
-    from coterie.node.recovery import read_backup
-    from coterie.storage.backups import BackupInvalid
+    from coterie.node.recovery import conversion_notes, read_backup
+    from coterie.storage.backups import BackupInvalid, BackupReader, read_state
 
     try:
         info, machine = read_backup(file)
+        reader = BackupReader(str(file))
+        notes = conversion_notes(reader, read_state(file, reader))
     except (BackupInvalid, LevelNotSupported, OSError, ValueError) as error:
         exit_with(exits.REFUSED, f"coterie backup: {error}")
     counts = msgspec.to_builtins(machine.counts())
@@ -145,6 +147,8 @@ def verify(file: Path, output: str | None) -> None:
     }
     text = rendering.detail(fields, rendering.format_of(output))
     rendering.echo(output, fields, name=info.cluster, text=text)
+    for note in notes:
+        echo_err(note)
     if broken := invariants.summary(machine):
         exit_with(
             exits.REFUSED,

@@ -8,7 +8,7 @@ import secrets
 import stat
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
@@ -124,7 +124,7 @@ def found(
             body: dict[str, object] = {}
             if backup is not None:
                 name = secrets.token_hex(8)
-                info = nodes.upload(name, backup)
+                info, notes = nodes.upload(name, backup)
                 body = {
                     "backup": name,
                     "above": above or 0,
@@ -139,6 +139,8 @@ def found(
             return
     if backup is not None:
         _report_restore(info, first, above)
+        for note in notes:
+            echo_err(note)
     state = nodes.until_ready()
     names = [node.id for node in state.nodes]
     click.echo(f"cluster {state.cluster} ({state.cluster_id}) is ready: {', '.join(names)}")
@@ -204,23 +206,32 @@ class _Nodes:
                     "all nodes in the setting peers of each",
                 )
 
-    def upload(self, name: str, backup: IO[bytes]) -> BackupInfo:
-        """Send a backup to the founder, with a progress bar; exit if it is damaged."""
+    def upload(self, name: str, backup: IO[bytes]) -> tuple[BackupInfo, list[str]]:
+        """Send a backup to the founder, with a progress bar; exit if it is damaged.
+
+        Returns:
+            Its description, and the notes on its conversion if an earlier version has written it.
+        """
+        from coterie.node.recovery import conversion_notes
         from coterie.storage.backups import BackupInvalid, BackupReader
 
         reader, client = BackupReader(str(backup.name)), blocking_client([self._url], 60_000)
         file = os.fstat(backup.fileno())
         count = -(-file.st_size // PIECE_BYTES) if stat.S_ISREG(file.st_mode) else None
         pieces = iter(lambda: backup.read(PIECE_BYTES), b"")
+
+        def send(pieces: Iterable[bytes]) -> Iterator[bytes]:
+            for piece in pieces:
+                data = {"base64": base64.b64encode(piece).decode()}
+                request = operations.upload_backup(backup=name, offset=reader.size, data=data)
+                yield from reader.feed(piece)
+                client.call(request.without_key())
+
         try:
             with click.progressbar(pieces, count, "sending the backup", file=sys.stderr) as bar:
-                for piece in bar:
-                    data = {"base64": base64.b64encode(piece).decode()}
-                    request = operations.upload_backup(backup=name, offset=reader.size, data=data)
-                    reader.feed(piece)
-                    client.call(request.without_key())
-            return reader.finish()
-        except (BackupInvalid, OSError) as error:
+                notes = conversion_notes(reader, send(bar))
+            return reader.finish(), notes
+        except (BackupInvalid, OSError, ValueError) as error:
             exit_with(exits.REFUSED, f"{self._verb}: {error}")
 
     def init(self, body: dict[str, object]) -> ClusterView:

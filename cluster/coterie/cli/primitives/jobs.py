@@ -36,7 +36,7 @@ _JOBS = part("job", is_many=True)
 _STATE = option("state", "State of the jobs.", location="query", kind=STATES, default="ready")
 ERROR = option("error", "Why the attempt failed. Without this option, it does not count as failed.")
 _COLUMNS = ("job", "tube", "state")
-_RETRY = (
+RETRY_OPTIONS = (
     CliParameter(
         name="retry",
         flag="--max-failures",
@@ -149,7 +149,7 @@ GROUP = PrimitiveCommand(
                     flag="--job-key",
                     help="Unique key: refused while the tube has a job with the same key.",
                 ),
-                *_RETRY,
+                *RETRY_OPTIONS,
             ),
             prepare=with_bodies,
             one_request_per="body",
@@ -267,7 +267,7 @@ GROUP = PrimitiveCommand(
                     help="Whether a failed job stops its group, with --group-limit 1; by default, it does.",
                     kind="boolean",
                 ),
-                *_RETRY,
+                *RETRY_OPTIONS,
             ),
             prepare=with_rate,
             columns=(

@@ -264,7 +264,7 @@ class CommandRunner:
         held: Attempt,
         environ: Mapping[str, str],
         data: object,
-        give_up: Callable[..., Awaitable[object]],
+        give_up: Callable[..., Awaitable[object]] | None,
     ) -> None:
         """Run the command, and return when it and all processes it started have ended.
 
@@ -272,7 +272,7 @@ class CommandRunner:
             held: the job or task.
             environ: additional variables.
             data: standard input of the command.
-            give_up: called with `error`; ends the attempt without a retry.
+            give_up: called with `error`; ends the attempt without a retry. None: the work is never given up.
 
         Raises:
             CommandFailed: the exit code was not 0, or the command or its background processes were stopped.
@@ -333,8 +333,9 @@ class CommandRunner:
                 "the command left background processes, which were stopped: "
                 f'{guarded.stopped_processes}; end the script with "wait"'
             )
-            if (interruption := hold_of(held).interruption) and interruption.reason != "limit":
-                # The processes have not had all their time.
+            interruption = hold_of(held).interruption
+            # After a stop or a loss, the processes have not had all their time.
+            if give_up is None or (interruption and interruption.reason != "limit"):
                 raise error
             # They may have been a part of the work, or only a tunnel. A retry would end in the same way.
             await give_up(error=error)

@@ -19,7 +19,7 @@ from coterie.api.schema.durations import roughly
 from coterie.cli.support import exact_json
 
 FORMATS = ("table", "json", "yaml", "name")
-TIMESTAMP_FIELDS = re.compile(r"((\w+_)?(at|slot)|expires|next_due|since|start)_ms")
+TIMESTAMP_FIELDS = re.compile(r"((\w+_)?(at|slot)|expires|next_due|next_run|since|start)_ms")
 """Fields that are milliseconds since 1970; all others that end in `_ms` are durations."""
 PAYLOAD_FIELDS = frozenset(["body", "data", "meta"])
 CELL_WIDTH_MAX = 60
@@ -199,7 +199,7 @@ def cell(value: object, width: int = CELL_WIDTH_MAX) -> str:
 
 def _without_unit(name: str) -> str:
     """Return a field's name without its unit, unless the field is part of a user's payload."""
-    if name.partition(".")[0] in PAYLOAD_FIELDS:
+    if name.removeprefix("job.").partition(".")[0] in PAYLOAD_FIELDS:
         return name
     return name.removesuffix("_ago").removesuffix("_ms")
 

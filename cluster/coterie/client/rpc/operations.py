@@ -174,6 +174,13 @@ set_tube = Operation("setTube", "PUT /v1/tubes/{tube}", Result, "write")
 pause_tube = Operation("pauseTube", "PUT /v1/tubes/{tube}/pause", Result, "write")
 get_tube = Operation("getTube", "GET /v1/tubes/{tube}", responses.TubeView, "read")
 list_tubes = Operation("listTubes", "GET /v1/tubes", Result, "read")
+set_schedule = Operation("setSchedule", "PUT /v1/schedules/{name}", responses.ScheduleSet, "write")
+delete_schedule = Operation("deleteSchedule", "DELETE /v1/schedules/{name}", Result, "write")
+run_schedule = Operation(
+    "runSchedule", "POST /v1/schedules/{name}/run", responses.ScheduleRan, "write"
+)
+get_schedule = Operation("getSchedule", "GET /v1/schedules/{name}", responses.ScheduleView, "read")
+list_schedules = Operation("listSchedules", "GET /v1/schedules", responses.SchedulePage, "read")
 put_tasks = Operation("putTasks", "PUT /v1/pools/{pool}/tasks", responses.TasksPut, "write")
 delete_task = Operation("deleteTask", "DELETE /v1/pools/{pool}/tasks/{task}", Result, "write")
 delete_pool = Operation("deletePool", "DELETE /v1/pools/{pool}", Result, "write")
@@ -194,15 +201,10 @@ revoke_tasks = Operation(
     "revokeTasks", "POST /v1/pools/{name}/revoke", responses.RevokeStatus, "write"
 )
 leave_pool = Operation("leavePool", "POST /v1/pools/{pool}/leave", Result, "write", is_urgent=True)
-pause_task = Operation("pauseTask", "POST /v1/pools/{pool}/tasks/{task}/pause", Result, "write")
-resume_task = Operation("resumeTask", "POST /v1/pools/{pool}/tasks/{task}/resume", Result, "write")
 run_task = Operation(
     "runTask", "POST /v1/pools/{pool}/tasks/{task}/run", responses.TaskRan, "write"
 )
 get_task = Operation("getTask", "GET /v1/pools/{pool}/tasks/{task}", responses.TaskView, "read")
-get_task_history = Operation(
-    "getTaskHistory", "GET /v1/pools/{pool}/tasks/{task}/history", Result, "read"
-)
 get_pool = Operation("getPool", "GET /v1/pools/{pool}", responses.PoolView, "read")
 list_pools = Operation("listPools", "GET /v1/pools", Result, "read")
 set_role = Operation("setRole", "PUT /v1/roles/{role}", Result, "write")

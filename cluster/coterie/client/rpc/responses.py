@@ -666,14 +666,6 @@ class Retry(Result, frozen=True, kw_only=True):
     delay_max_ms: int | None = None
 
 
-class ScheduledBy(Result, frozen=True, kw_only=True):
-    """The task whose schedule has put the job, for the time `slot_ms`, in milliseconds since 1970."""
-
-    pool: str
-    task: str
-    slot_ms: int
-
-
 class JobView(Result, frozen=True, kw_only=True):
     """One job.
 
@@ -719,7 +711,7 @@ class JobView(Result, frozen=True, kw_only=True):
     retry: Retry | None = None
     started_at_ms: int | None = None
     blocked_by: int | None = None
-    schedule: ScheduledBy | None = None
+    schedule: str | None = None
     suspect: bool
     principal: str | None = None
 
@@ -851,6 +843,145 @@ class TubeView(Result, frozen=True, kw_only=True):
     principal: str | None = None
 
 
+class ScheduleSet(Result, frozen=True, kw_only=True):
+    """The schedule was `created` or `changed`, or it is `unchanged` because it had these settings."""
+
+    name: str
+    result: str
+    paused: bool
+
+
+class ScheduleRan(Result, frozen=True, kw_only=True):
+    """The run was `started` as `job`, `buffered` until the current run ends, or `skipped`.
+
+    `reason` of a skipped run: `overlap`, or the code with which its job was refused, such as `duplicate_key`.
+    """
+
+    name: str
+    run: str
+    job: int | None = None
+    reason: str | None = None
+
+
+class JobTemplate(Result, frozen=True, kw_only=True):
+    """The job that a schedule puts. A `body` or a `name` of null stands for the name of the schedule."""
+
+    tube: str
+    body: Any
+    priority: int
+    ttr_ms: int
+    key: str | None = None
+    group: str | None = None
+    keep_ms: int | None = None
+    name: str | None = None
+    retry: Retry | None = None
+
+
+class RunView(Result, frozen=True, kw_only=True):
+    """A job of a schedule that is in progress. `due_at_ms` is its slot, in milliseconds since 1970.
+
+    `reserved_for_ms` is null unless the job is reserved.
+    """
+
+    job: int
+    state: str
+    due_at_ms: int
+    attempts: int
+    failures: int
+    reserved_for_ms: int | None = None
+
+
+class LastRun(Result, frozen=True, kw_only=True):
+    """An attempt at a job of a schedule that has ended, at `ended_at_ms` since 1970.
+
+    `result`: `finished`, `failed`, or the event by which the worker lost the job, such as `released`.
+    `worker`: the name of the worker, or the name or id of its session.
+    """
+
+    result: str
+    worker: str
+    ended_at_ms: int
+    duration_ms: int
+
+
+class ScheduleView(Result, frozen=True, kw_only=True):
+    """One schedule, as in a list, and the `history` of its last attempts, newest first.
+
+    A node keeps 20 attempts for each of the 1,000 schedules that ran last, in its memory. After a restart, it
+    has those since its last snapshot, and at least the last one.
+    """
+
+    name: str
+    state: str
+    every_ms: int | None = None
+    start_ms: int | None = None
+    cron: str | None = None
+    timezone: str | None = None
+    overlap: str
+    catchup_window_ms: int
+    jitter_ms: int
+    paused: bool
+    job: JobTemplate
+    next_slot_ms: int | None = None
+    next_due_ms: int | None = None
+    buffered_slot_ms: int | None = None
+    runs: list[RunView]
+    fired: int
+    skipped: int
+    missed: int
+    failures: int
+    failing: bool
+    last_error: LastError | None = None
+    last_run: LastRun | None = None
+    history: list[LastRun]
+    principal: str | None = None
+
+
+class ScheduleSummary(Result, frozen=True, kw_only=True):
+    """One schedule, with its settings and its `runs` that are in progress, oldest first.
+
+    `state` is `running` while a worker has its job, and otherwise the state of that job. Without a job, it is
+    `paused`; or `failed`, from the time when a job is given up or refused until the next slot; or `over` if there is no further slot.
+
+    `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known yet;
+    `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. The default
+    `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one. `fired`, `skipped` and
+    `missed` count slots, and `failures` counts the failed attempts since the last success. `failing`: the
+    schedule has a warning because of these, or because it is `failed`.
+    """
+
+    name: str
+    state: str
+    every_ms: int | None = None
+    start_ms: int | None = None
+    cron: str | None = None
+    timezone: str | None = None
+    overlap: str
+    catchup_window_ms: int
+    jitter_ms: int
+    paused: bool
+    job: JobTemplate
+    next_slot_ms: int | None = None
+    next_due_ms: int | None = None
+    buffered_slot_ms: int | None = None
+    runs: list[RunView]
+    fired: int
+    skipped: int
+    missed: int
+    failures: int
+    failing: bool
+    last_error: LastError | None = None
+    last_run: LastRun | None = None
+    principal: str | None = None
+
+
+class SchedulePage(Result, frozen=True, kw_only=True):
+    """Schedules by name; pass `next` as `after` to get the next page."""
+
+    schedules: list[ScheduleSummary]
+    next: str | None = None
+
+
 class TasksPut(Result, frozen=True, kw_only=True):
     """The number of tasks by what changed; `total` is the number of tasks in the pool now."""
 
@@ -865,16 +996,16 @@ class TasksPut(Result, frozen=True, kw_only=True):
 class AssignedTask(Result, frozen=True, kw_only=True):
     """A task that the session holds.
 
-    `slot_ms`: time for which the run was scheduled, in milliseconds since 1970. `attempt` counts from
-    1. `failures`: number of failed attempts before.
+    `attempt` counts from 1. `failures`: number of failed attempts before. `permanent`: the cluster starts the
+    task again after any end, and chooses the backoff.
     """
 
     id: str
     data: Any
     token: int
-    slot_ms: int | None = None
     attempt: int
     failures: int
+    permanent: bool
 
 
 class TaskToken(Result, frozen=True, kw_only=True):
@@ -921,80 +1052,17 @@ class TasksReleased(Result, frozen=True, kw_only=True):
 
 
 class TaskRan(Result, frozen=True, kw_only=True):
-    """The run was started, buffered until the current one ends, or skipped."""
+    """The task was `started`, or `skipped` because it was neither failed nor delayed."""
 
     run: str
 
 
-class RunView(Result, frozen=True, kw_only=True):
-    """One run of a task, scheduled for `slot_ms`.
-
-    A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the
-    schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts`
-    counts the grants, `failures` those that failed. `job`: the run is this job, and has no token.
-    """
-
-    state: str
-    slot_ms: int | None = None
-    holder: str | None = None
-    token: int | None = None
-    held_for_ms: int | None = None
-    delayed_for_ms: int | None = None
-    attempts: int
-    failures: int
-    job: int | None = None
-
-
-class ScheduleView(Result, frozen=True, kw_only=True):
-    """A schedule, with durations in milliseconds.
-
-    The default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one.
-    """
-
-    every_ms: int | None = None
-    start_ms: int | None = None
-    cron: str | None = None
-    timezone: str | None = None
-    overlap: str
-    catchup_window_ms: int
-    jitter_ms: int
-    paused: bool
-
-
-class LastRun(Result, frozen=True, kw_only=True):
-    """An attempt of a scheduled task that has ended, at `ended_at_ms` since 1970.
-
-    `result`: `finished`, `failed`, or the event by which the worker lost it, such as `released`.
-    `worker`: the name or id of the session.
-    """
-
-    result: str
-    worker: str
-    ended_at_ms: int
-    duration_ms: int
-
-
-class JobTemplate(Result, frozen=True, kw_only=True):
-    """The job that each slot of a schedule puts. Its body is the data of the task, or else its id."""
-
-    tube: str
-    priority: int
-    ttr_ms: int
-    key: str | None = None
-    group: str | None = None
-    keep_ms: int | None = None
-    name: str | None = None
-    retry: Retry | None = None
-
-
 class TaskView(Result, frozen=True, kw_only=True):
-    """One task with its runs, oldest first.
+    """One task.
 
-    `holder`, `token` and `held_for_ms` are those of the oldest run that is held, `attempts` and
-    `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is
-    no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits
-    for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in
-    the pool that can do the task. `job`: each run is such a job.
+    A `delayed` task is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: a worker has
+    not yet stopped a removed task with the same id. `holder`, `token` and `held_for_ms` are null unless the task
+    is `held`. `attempts` counts its grants, `failures` those that failed.
     """
 
     id: str
@@ -1003,21 +1071,12 @@ class TaskView(Result, frozen=True, kw_only=True):
     holder: str | None = None
     token: int | None = None
     held_for_ms: int | None = None
-    runs: list[RunView]
-    schedule: ScheduleView | None = None
-    next_slot_ms: int | None = None
-    next_due_ms: int | None = None
-    buffered_slot_ms: int | None = None
-    fired: int
-    skipped: int
-    missed: int
+    delayed_for_ms: int | None = None
     attempts: int
     failures: int
     max_failures: int
+    permanent: bool
     last_error: LastError | None = None
-    worker_count: int
-    last_run: LastRun | None = None
-    job: JobTemplate | None = None
     principal: str | None = None
 
 
@@ -1034,14 +1093,13 @@ class PoolSession(Result, frozen=True, kw_only=True):
 class PoolView(Result, frozen=True, kw_only=True):
     """One pool with its sessions, in order of joining, and a page of its tasks, by id.
 
-    `failing`: the ids of the first 20 schedules, of all pages, whose last three attempts have failed.
+    `failing`: the ids of the first 20 permanent tasks, of all pages, that keep failing.
     """
 
     pool: str
     cap: int | None = None
     give_back: bool
     task_count: int
-    run_count: int
     free_count: int
     delayed_count: int
     failed_count: int

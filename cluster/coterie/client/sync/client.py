@@ -50,6 +50,10 @@ from coterie.client.rpc.responses import (
     RevokeStatus,
     RoomSet,
     RoomView,
+    ScheduleRan,
+    ScheduleSet,
+    ScheduleSummary,
+    ScheduleView,
     SemaphoreSet,
     SemaphoreView,
     TaskRan,
@@ -59,6 +63,7 @@ from coterie.client.rpc.responses import (
     TubeView,
 )
 from coterie.client.rpc.retry import Policy
+from coterie.client.schedules import AsyncSchedule
 from coterie.client.semaphores import AsyncSemaphore, AsyncUnits
 from coterie.client.session import AsyncSession
 from coterie.client.sync.mixins import (
@@ -189,12 +194,12 @@ class Task(SyncAttempt):
         return self._inner.data
 
     @property
-    def slot_ms(self) -> int | None:
-        """Scheduled time in ms since 1970, or None if the task has no schedule."""
-        return self._inner.slot_ms
+    def permanent(self) -> bool:
+        """Whether the task starts again after any end, and is never given up."""
+        return self._inner.permanent
 
     def done(self) -> None:
-        """Finish the task.
+        """Finish the task. It is removed, unless it is permanent.
 
         Examples:
             >>> counts = client.pool("imports").put(["orders"])
@@ -218,6 +223,7 @@ class Task(SyncAttempt):
             delay: time until the next attempt.
             error: the error if the attempt has failed. It is counted and shown.
             final: with an error: no further attempt, until the task is run manually or put again.
+                This has no effect on a permanent task.
 
         Examples:
             >>> counts = client.pool("imports").put(["orders"])
@@ -1048,6 +1054,25 @@ class Client(ClientMixin):
             ),
         )
 
+    def schedule(self, name: str) -> Schedule:
+        """Return a schedule, which puts a job whenever it is due.
+
+        Examples:
+            >>> client.schedule("backup").set(cron="0 3 * * *", tube="cron")
+            ScheduleSet(name='backup', result='created', paused=False)
+        """
+        return Schedule(self._portal, self._inner.schedule(name))
+
+    def schedules(self, prefix: str = "") -> list[ScheduleSummary]:
+        """Return all schedules whose names start with `prefix`, sorted by name.
+
+        Examples:
+            >>> created = client.schedule("shop/backup").set(every="1h", tube="cron")
+            >>> [schedule.name for schedule in client.schedules("shop/")]
+            ['shop/backup']
+        """
+        return self._portal.run(self._inner.schedules(prefix))
+
     def pool(self, name: str) -> Pool:
         """Return a pool of tasks.
 
@@ -1078,9 +1103,10 @@ class Client(ClientMixin):
             ttl: TTL of its session. If the process dies, other runners get its tasks after this time.
             name: name of its session.
             retry: longest pause before the first retry. It doubles with every failure, up to 5 minutes.
+                For a permanent task, the cluster chooses the pause.
             tick: how often the runner asks for more tasks while it is working.
             max_failures: give a task up after this many failures, or at its own limit if that is lower;
-                None: only at its own limit.
+                None: only at its own limit. A permanent task is never given up.
             max_run_time: time limit of one attempt. The function is then interrupted, and an exception
                 counts as a failure. If it still runs a minute later, `run` raises an error.
             on_error: called with a task and the exception it raised, or with None and an error of the
@@ -2442,6 +2468,178 @@ class Worker(SyncAttemptService):
         self._serve(lambda: self._inner.run(signals=False, grace=grace), signals, grace)
 
 
+class Schedule(Handle):
+    """A schedule, which puts a job into a tube whenever it is due.
+
+    Examples:
+        >>> client.schedule("backup").set(cron="0 3 * * *", tube="cron")
+        ScheduleSet(name='backup', result='created', paused=False)
+    """
+
+    _inner: AsyncSchedule
+
+    @property
+    def name(self) -> str:
+        """Its name."""
+        return self._inner.name
+
+    def set(
+        self,
+        *,
+        cron: str | None = KEEP,
+        timezone: str | None = KEEP,
+        every: Length | None = KEEP,
+        start: Moment | None = KEEP,
+        overlap: Literal["skip", "buffer", "allow"] | None = KEEP,
+        catchup_window: Length | None = KEEP,
+        jitter: Length | None = KEEP,
+        paused: bool | None = KEEP,
+        tube: str = KEEP,
+        body: Payload | None = KEEP,
+        priority: int | None = KEEP,
+        ttr: Length | None = KEEP,
+        key: str | None = KEEP,
+        group: str | None = KEEP,
+        keep: Length | None = KEEP,
+        name: str | None = KEEP,
+        max_failures: int | None = KEEP,
+        retry_delay: Length | None = KEEP,
+        retry_delay_max: Length | None = KEEP,
+        default: Default | None = None,
+    ) -> ScheduleSet:
+        """Create the schedule, or change the given settings. None gives a setting its default.
+
+        A new schedule needs `tube`, and either `cron` or `every`. You can call this at each start of your
+        program: with the same settings, the schedule keeps its next run, and a paused one stays paused.
+
+        Args:
+            cron: five fields, six with seconds first, or a name such as "@daily". It replaces `every`.
+            timezone: the time zone of `cron`, such as "Europe/Berlin"; by default, UTC.
+            every: the interval between runs, at least a second. It replaces `cron`.
+            start: the first run of `every`. By default, the runs are at multiples of `every` since 1970.
+            overlap: what happens if a run is due while the last job is not finished. "skip" (the default)
+                leaves the run out, "buffer" starts it after that job, and "allow" starts it at once.
+            catchup_window: how late a run may still start after an outage. By default, this is the time to
+                the next run, but at least a minute and at most a day.
+            jitter: each run starts up to this much later.
+            paused: whether the schedule is paused; see `pause`.
+            tube: the tube into which the jobs are put.
+            body: text, bytes or a JSON value; by default, the name of the schedule.
+            priority: jobs with smaller numbers come first.
+            ttr: length of a reservation without renewals; by default, a minute.
+            key: the unique key of the job. A run is skipped while another job has this key.
+            group: the group of the job.
+            keep: how long a job stays after it is done or cancelled; by default, as set for the tube.
+            name: the name of the job; by default, the name of the schedule.
+            max_failures: overrides this setting of the tube.
+            retry_delay: likewise.
+            retry_delay_max: likewise.
+            default: converts objects in `body` that JSON does not support, such as a UUID: `default=str`.
+
+        Raises:
+            ScheduleNotFound: the schedule does not exist, and the call has none of `tube`, `cron` and `every`.
+            BadRequest: a setting is invalid, or a new schedule lacks one.
+
+        Examples:
+            >>> weekly = client.schedule("weekly")
+            >>> weekly.set(cron="0 6 * * MON", timezone="Europe/Berlin", tube="reports")
+            ScheduleSet(name='weekly', result='created', paused=False)
+            >>> weekly.set(body={"format": "pdf"}, max_failures=3)
+            ScheduleSet(name='weekly', result='changed', paused=False)
+        """
+        return self._portal.run(
+            self._inner.set(
+                cron=cron,
+                timezone=timezone,
+                every=every,
+                start=start,
+                overlap=overlap,
+                catchup_window=catchup_window,
+                jitter=jitter,
+                paused=paused,
+                tube=tube,
+                body=body,
+                priority=priority,
+                ttr=ttr,
+                key=key,
+                group=group,
+                keep=keep,
+                name=name,
+                max_failures=max_failures,
+                retry_delay=retry_delay,
+                retry_delay_max=retry_delay_max,
+                default=default,
+            )
+        )
+
+    def show(self) -> ScheduleView:
+        """Return the settings and the state of the schedule, and the `history` of its last attempts.
+
+        Raises:
+            ScheduleNotFound: the schedule does not exist.
+
+        Examples:
+            >>> created = client.schedule("backup").set(cron="0 3 * * *", tube="cron")
+            >>> client.schedule("backup").show()
+            ScheduleView(name='backup', state='scheduled', ...)
+        """
+        return self._portal.run(self._inner.show())
+
+    def pause(self) -> None:
+        """Put no jobs until `resume`. Jobs that were put already still run.
+
+        With access control, `pause` and `resume` need the right `admin`.
+
+        Raises:
+            ScheduleNotFound: the schedule does not exist.
+
+        Examples:
+            >>> created = client.schedule("backup").set(cron="0 3 * * *", tube="cron")
+            >>> client.schedule("backup").pause()
+        """
+        self._portal.run(self._inner.pause())
+
+    def resume(self) -> None:
+        """End a pause. The runs that were due during the pause are not caught up.
+
+        Raises:
+            ScheduleNotFound: the schedule does not exist.
+
+        Examples:
+            >>> created = client.schedule("backup").set(every="1h", tube="cron", paused=True)
+            >>> client.schedule("backup").resume()
+        """
+        self._portal.run(self._inner.resume())
+
+    def run(self) -> ScheduleRan:
+        """Put the job now, even if the schedule is paused. The time of the next run does not change.
+
+        `overlap` applies, so `run` of the result is "started", "buffered" or "skipped". If the last job waits
+        for a retry, that job becomes ready instead.
+
+        Raises:
+            ScheduleNotFound: the schedule does not exist.
+
+        Examples:
+            >>> created = client.schedule("backup").set(cron="0 3 * * *", tube="cron")
+            >>> client.schedule("backup").run()
+            ScheduleRan(name='backup', run='started', job=..., reason=None)
+        """
+        return self._portal.run(self._inner.run())
+
+    def delete(self) -> None:
+        """Delete the schedule. The jobs that it has put stay in their tube.
+
+        Raises:
+            ScheduleNotFound: the schedule does not exist.
+
+        Examples:
+            >>> created = client.schedule("backup").set(cron="0 3 * * *", tube="cron")
+            >>> client.schedule("backup").delete()
+        """
+        self._portal.run(self._inner.delete())
+
+
 class Pool(Handle):
     """A pool of tasks.
 
@@ -2472,8 +2670,8 @@ class Pool(Handle):
         `replace` is always one request, with at most 1,000 tasks: it takes effect completely, or not at all.
 
         Args:
-            tasks: each is an id, or `{"id", "data"?, "schedule"?}` as in the HTTP API. The data may also
-                be bytes.
+            tasks: each is an id, or `{"id", "data"?, "max_failures"?, "permanent"?}` as in the HTTP API. The
+                data may also be bytes. A permanent task starts again after any end, and is never given up.
             replace: remove all other tasks, and all other settings of these.
             cap: maximum number of tasks of one worker.
             give_back: whether a worker with more than its share loses the tasks that it started last.
@@ -2486,9 +2684,8 @@ class Pool(Handle):
             Indefinite: only the first tasks were put, because a later request has failed. Their number is in the message.
 
         Examples:
-            >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
-            >>> client.pool("reports").put([{"id": "weekly", "schedule": schedule}])
-            TasksPut(pool='reports', added=1, ...)
+            >>> client.pool("readers").put([{"id": "partition-0", "permanent": True}])
+            TasksPut(pool='readers', added=1, ...)
         """
         return self._portal.run(
             self._inner.put(tasks, replace=replace, cap=cap, give_back=give_back, default=default)
@@ -2501,7 +2698,7 @@ class Pool(Handle):
             PoolNotFound: the pool does not exist.
 
         Examples:
-            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = client.pool("reports").put(["sales"])
             >>> client.pool("reports").show()
             PoolView(...task_count=1, ...)
         """
@@ -2514,55 +2711,30 @@ class Pool(Handle):
             NotFound: the pool or the task does not exist.
 
         Examples:
-            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = client.pool("reports").put(["sales"])
             >>> client.pool("reports").task("sales")
-            TaskView(id='sales', state='scheduled', ...)
+            TaskView(id='sales', state='free', ...)
         """
         return self._portal.run(self._inner.task(task))
 
     def run(self, task: str) -> TaskRan:
-        """Run a scheduled task now. Its schedule does not change.
+        """Retry a failed or delayed task now. For a task in another state, `run` of the result is "skipped".
 
         Raises:
             NotFound: the pool or the task does not exist.
 
         Examples:
-            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = client.pool("reports").put(["sales"])
             >>> client.pool("reports").run("sales")
-            TaskRan(run='started')
+            TaskRan(run='skipped')
         """
         return self._portal.run(self._inner.run(task))
-
-    def pause(self, task: str) -> None:
-        """Pause a schedule.
-
-        Raises:
-            TaskNotScheduled: the task has no schedule.
-
-        Examples:
-            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
-            >>> client.pool("reports").pause("sales")
-        """
-        self._portal.run(self._inner.pause(task))
-
-    def resume(self, task: str) -> None:
-        """Resume a paused schedule.
-
-        Raises:
-            TaskNotScheduled: the task has no schedule.
-
-        Examples:
-            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
-            >>> client.pool("reports").pause("sales")
-            >>> client.pool("reports").resume("sales")
-        """
-        self._portal.run(self._inner.resume(task))
 
     def remove(self, task: str) -> None:
         """Remove a task.
 
         Examples:
-            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = client.pool("reports").put(["sales"])
             >>> client.pool("reports").remove("sales")
         """
         self._portal.run(self._inner.remove(task))
@@ -2571,7 +2743,7 @@ class Pool(Handle):
         """Delete the pool with its tasks.
 
         Examples:
-            >>> counts = client.pool("reports").put([{"id": "sales", "schedule": "@daily"}])
+            >>> counts = client.pool("reports").put(["sales"])
             >>> client.pool("reports").delete()
         """
         self._portal.run(self._inner.delete())

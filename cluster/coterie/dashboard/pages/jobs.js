@@ -57,7 +57,7 @@ const STATES = /** @type {const} */ ([
   "done",
   "cancelled",
 ]);
-const TONES = /** @type {const} */ ({
+export const TONES = /** @type {const} */ ({
   ready: "info",
   delayed: "plain",
   reserved: "good",
@@ -160,8 +160,7 @@ export async function tube(reader, query) {
             small(view.throttled_for_ms && `next job in ${duration(view.throttled_for_ms)}`),
           ],
           "Finished jobs stay": view.keep_ms ? duration(view.keep_ms) : null,
-          "Given up": view.retry?.max_failures === 0 ? "never" : afterFailures(view.retry?.max_failures),
-          "First backoff": view.retry?.delay_ms == null ? null : duration(view.retry.delay_ms),
+          ...retryFacts(view.retry),
         })
       : null,
     await trendsOf(reader, "tube", name),
@@ -301,8 +300,7 @@ export async function job(reader, { id = "" }) {
       "Time to run": duration(job.ttr_ms),
       Key: job.key,
       Group: job.group,
-      Schedule:
-        job.schedule && link(job.schedule.task, "task", { pool: job.schedule.pool, id: job.schedule.task }),
+      Schedule: job.schedule && link(job.schedule, "schedule", { name: job.schedule }),
     }),
     error && lastError(error, job.traceback),
     job.result != null && section("Result", html`<pre class="card">${payload(job.result, 2)}</pre>`),
@@ -310,8 +308,17 @@ export async function job(reader, { id = "" }) {
   ];
 }
 
-/** @param {number | null | undefined} limit */
-const afterFailures = (limit) => (limit ? `after ${count(limit, "failure")}` : null);
+/**
+ * Return the retry settings of a tube or schedule, for `facts`.
+ * @param {Api.Retry | null | undefined} retry
+ */
+export function retryFacts(retry) {
+  const { max_failures: limit, delay_ms } = retry ?? {};
+  return {
+    "Given up": limit == null ? null : limit ? `after ${count(limit, "failure")}` : "never",
+    "First backoff": duration(delay_ms),
+  };
+}
 
 /** @param {Api.JobView} job */
 const stateOf = ({ state, suspect, session, worker, time_left_ms, blocked_by }) => [

@@ -1,4 +1,4 @@
-// The workers of tubes and pools, with their jobs and runs.
+// The workers of tubes and pools, with their jobs and tasks.
 
 import { client } from "../clients.js";
 import { duration, number } from "../format.js";
@@ -26,7 +26,7 @@ export async function workers(reader, { prefix }) {
         Busy: number(busy),
         Idle: number(rows.length - busy),
         "Jobs in progress": number(activities.filter((one) => one.job).length),
-        "Runs in progress": number(activities.filter((one) => one.task).length),
+        "Tasks in progress": number(activities.filter((one) => one.task).length),
       }),
     table(rows, ([key]) => key, {
       Worker: ([, [{ session, worker }]]) =>

@@ -110,7 +110,7 @@ class SessionLock:
     async def task_count(self) -> int:
         """Return the number of tasks in the pool."""
         pool = await self._read_pool()
-        return 0 if pool is None else len(pool.runs)
+        return 0 if pool is None else len(pool.tasks)
 
     async def tasks_of(self, number: int | None) -> tuple[AssignedTask, ...]:
         """Return the tasks of a session without renewing it; none if it has ended."""
@@ -118,7 +118,7 @@ class SessionLock:
         worker = None if pool is None else pool.workers.get(self._id_of(number))
         if worker is None:
             return ()
-        return tuple(run.task.assignment(run) for run in worker.held.values())
+        return tuple(task.assignment for task in worker.held.values())
 
     async def finish_tasks(self, ids: Iterable[str]) -> None:
         """Remove tasks from the pool, whichever session has them; ignore unknown ids."""

@@ -19,9 +19,10 @@ from coterie.api.fifos import LeaveFifo
 from coterie.api.jobs import FailJob, JobNotFound, ReserveJob
 from coterie.api.locks import ReleaseLock, ReleaseLocks
 from coterie.api.overview import RIGHTS
+from coterie.api.schedules import RunSchedule, SetSchedule
 from coterie.api.schema.base import Command
 from coterie.api.semaphores import ReleaseSemaphore
-from coterie.api.tasks import TASK_SETTINGS, JobTemplate, LeavePool, PutTasks, RunTask
+from coterie.api.tasks import LeavePool, PutTasks
 from coterie.api.tickets import DrainTicket, ReleaseTicket, RemoveTicket
 from coterie.gateway.credentials.principals import KIND_OF, KINDS, NotYetKnown, Principal
 from coterie.gateway.operations.parsing import ParsedRequest, check_id
@@ -30,8 +31,6 @@ from coterie.gateway.replies import Problem
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.machine import Machine
-from coterie.machine.primitives.tasks.merging import settings_after
-from coterie.machine.primitives.tasks.pools import Task, TaskTiming
 
 _KINDS = {command: command.__module__.rpartition(".")[2] for command in COMMANDS}
 _RELEASES = {ReleaseLock, ReleaseLocks, ReleaseSemaphore, ReleaseTicket, RemoveTicket}
@@ -130,7 +129,7 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> list[
         if pool is not None and command.session in pool.workers:
             return []  # A worker that has lost the right can still return its tasks.
     verb = "admin" if _administers(machine, command) else command.verb
-    if (job := getattr(command, "job", None)) is not None:
+    if kind == "jobs" and (job := getattr(command, "job", None)) is not None:
         return _needs_of_job(machine, principal, verb, job)
     needs = [Need(verb, kind, name) for name in command.object_names() or [""]]
     if type(command) in _RELEASES and not getattr(command, "after_ms", 0):
@@ -140,28 +139,20 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> list[
             return [need for need in needs if principal.may(*need)]
         session = machine.sessions.get(sessions[0] or "")
         return [need for need in needs if principal.may(*need) or not _holds(session, need)]
-    if kind != "tasks":
-        return needs
-    tubes = (job.tube for job in _scheduled_jobs(machine, command) if job.tube)
-    return needs + [Need("use", "jobs", tube) for tube in dict.fromkeys(tubes)]
+    if tube := _tube_of_schedule(machine, command):
+        needs.append(Need("use", "jobs", tube))
+    return needs
 
 
-def _scheduled_jobs(machine: Machine, command: Command) -> list[JobTemplate]:
-    """Return the jobs that a command makes a schedule put."""
-    if type(command) is PutTasks:
-        given = dict(command.jobs or ())
-        after = (
-            task.job
-            if TASK_SETTINGS.keeps(new.named, "job")
-            else settings_after(new, given.get(new.id), task).job
-            for new in command.tasks
-            if (task := _task(machine, command.pool, new.id))
-            and task.job not in (None, given.get(new.id))
-        )
-        return list(dict.fromkeys((*given.values(), *filter(None, after))))
-    if type(command) is RunTask and (task := _task(machine, command.pool, command.task)):
-        return [] if task.job is None else [task.job]
-    return []
+def _tube_of_schedule(machine: Machine, command: Command) -> str:
+    """Return the tube into which a command lets a schedule put jobs; empty for other commands, and for a pause."""
+    if type(command) is SetSchedule:
+        if command.job.tube or command.only_pauses:
+            return command.job.tube
+    elif type(command) is not RunSchedule:
+        return ""
+    schedule = machine.schedules.by_name.get(command.name)
+    return "" if schedule is None else schedule.job.tube
 
 
 def _holds(session: Session | None, need: Need) -> bool:
@@ -178,37 +169,20 @@ def _administers(machine: Machine, command: Command) -> bool:
     if type(command) is FailJob or type(command) is LeaveFifo:
         return command.force
     if type(command) is PutTasks:
-        if command.replace or command.cap is not None or command.give_back is not None:
-            return True
-        # A task whose schedule is removed also loses its pause.
-        return any(
-            _timing(machine, command.pool, new.id) is not None
-            and not TASK_SETTINGS.keeps(new.named, "schedule")
-            if new.schedule is None
-            else new.paused is not None
-            for new in command.tasks
-        )
+        return command.replace or command.cap is not None or command.give_back is not None
+    if type(command) is SetSchedule:
+        return not command.settings.keeps(command.named, "paused")
     if type(command) is DrainTicket:
         return command.session is None
-    if type(command) is RunTask:
-        timing = _timing(machine, command.pool, command.task)
-        return timing is not None and timing.paused
+    if type(command) is RunSchedule:
+        schedule = machine.schedules.by_name.get(command.name)
+        return schedule is not None and schedule.paused
     if type(command) is ReserveJob:
         job = machine.jobs.store.jobs.get(command.job)
         return job is not None and bool(
             job.tube.pause or job.tube.settings.group_limit or job.tube.settings.rate
         )
     return False
-
-
-def _task(machine: Machine, pool_name: str, id: str) -> Task | None:
-    pool = machine.tasks.pools.get(pool_name)
-    return None if pool is None else pool.tasks.get(id)
-
-
-def _timing(machine: Machine, pool_name: str, id: str) -> TaskTiming | None:
-    task = _task(machine, pool_name, id)
-    return None if task is None else task.timing
 
 
 def _needs_to_read(machine: Machine, route: Route, request: ParsedRequest) -> list[Need]:

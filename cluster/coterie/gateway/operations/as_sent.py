@@ -17,7 +17,7 @@ from msgspec.structs import force_setattr
 
 _PAYLOADS: Final = ("body", "data", "result")
 _LISTS: Final = ("tasks", "commands")
-NAMES: Final = frozenset((*_PAYLOADS, *_LISTS))
+NAMES: Final = frozenset((*_PAYLOADS, *_LISTS, "job"))
 """The members of a request that are payloads, or can contain some."""
 
 _DEPTHS: Final = dict(zip(b"[{]}", (1, 1, -1, -1), strict=True))
@@ -49,6 +49,8 @@ class _Texts(msgspec.Struct):
     body: msgspec.Raw = msgspec.Raw()
     data: msgspec.Raw = msgspec.Raw()
     result: msgspec.Raw = msgspec.Raw()
+    # The job of a schedule, or the id of a job.
+    job: _Texts | int | str | None = None
     tasks: list[_Texts] | None = None
     commands: list[_Texts] | None = None
 
@@ -76,7 +78,11 @@ def _has_json(item: Any) -> bool:
     for name in _LISTS:
         if type(items := get(name, None)) is list and any(map(_has_json, items)):
             return True
-    return False
+    return _is_object(job := get("job", None)) and _has_json(job)
+
+
+def _is_object(value: Any) -> bool:
+    return isinstance(value, dict | msgspec.Struct)
 
 
 def _replace(item: Any, texts: _Texts) -> None:
@@ -91,3 +97,5 @@ def _replace(item: Any, texts: _Texts) -> None:
     for name in _LISTS:
         for inner, its_texts in zip(get(name, None) or (), getattr(texts, name) or (), strict=True):
             _replace(inner, its_texts)
+    if isinstance(texts.job, _Texts) and _is_object(job := get("job", None)):
+        _replace(job, texts.job)

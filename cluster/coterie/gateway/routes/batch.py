@@ -26,8 +26,9 @@ from coterie.api.jobs import ReserveJob, ReserveJobs
 from coterie.api.limits import BATCH_SIZE_MAX
 from coterie.api.revocations import Revoke
 from coterie.api.rooms import RoomJoined
+from coterie.api.schedules import SetSchedule
 from coterie.api.schema.base import Command, TooMuchWork
-from coterie.api.tasks import PutTasks, Work
+from coterie.api.tasks import Work
 from coterie.api.tickets import ClaimTicket
 from coterie.gateway.operations.as_sent import AsSent, keep_payloads
 from coterie.gateway.operations.derived import route_fields
@@ -38,7 +39,8 @@ from coterie.gateway.operations.session_secrets import check_url, with_ids
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.replies.derived import problem_of, struct_of
 from coterie.gateway.routes.rooms import with_pass
-from coterie.gateway.routes.tasks import DATA_JSON_BYTES_MAX, check_cron_length
+from coterie.gateway.routes.schedules import check_cron_length
+from coterie.gateway.routes.tasks import DATA_JSON_BYTES_MAX
 from coterie.machine.machine import Machine
 
 RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -123,9 +125,9 @@ class _Calls:
                     f"commands[{at}].wait",
                     "is not allowed in a batch, which never waits; leave it out",
                 )
-            if isinstance(command, PutTasks):
-                crons.update(new.schedule.cron for new in command.tasks if new.schedule)
-                check_cron_length(crons, "commands")
+            if isinstance(command, SetSchedule):
+                crons.add(command.timing.cron)
+                check_cron_length(crons)
             items += command.size
             if items > BATCH_SIZE_MAX:
                 raise problem_of(TooMuchWork("commands", at))

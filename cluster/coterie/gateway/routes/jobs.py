@@ -25,12 +25,12 @@ from coterie.api.jobs import (
     ReserveJobs,
     Retry,
     RetryRule,
+    RetrySettings,
     SetTube,
     TubeFailures,
     TubePage,
-    TubeRetryRule,
 )
-from coterie.api.tasks import TaskJob
+from coterie.api.schedules import ScheduleJob
 from coterie.api.watch import END
 from coterie.gateway.events.matching import Filter
 from coterie.gateway.operations.derived import routes
@@ -74,13 +74,13 @@ def put(request: ParsedRequest) -> PutJob:
     )
 
 
-def job_options(body: PutJobBody | TaskJob, at: str = "") -> dict[str, Any]:
+def job_options(body: PutJobBody | ScheduleJob, at: str = "") -> dict[str, Any]:
     """Return the fields that a put and the job of a schedule have in common.
 
     Args:
         at: comes before the name of a field in error messages.
     """
-    keep, retry = body.keep, _retry(body.retry, f"{at}retry")
+    keep = body.keep
     return {
         "priority": body.priority or 0,
         "ttr_ms": _ttr_ms("60s" if body.ttr is None else body.ttr, f"{at}ttr"),
@@ -88,12 +88,13 @@ def job_options(body: PutJobBody | TaskJob, at: str = "") -> dict[str, Any]:
         "group": None if body.group is None else check_name(body.group, f"{at}group"),
         "keep_ms": None if keep is None else length_ms(keep, f"{at}keep", 0, limits.LENGTH_MS_MAX),
         "name": None if body.name is None else check_name(body.name, f"{at}name"),
-        "retry": None if retry == Retry() else retry,
+        "retry": _retry(body.retry, f"{at}retry"),
     }
 
 
-def _retry(rule: RetryRule | TubeRetryRule | None, field: str) -> Retry | None:
-    if rule is None:
+def _retry(rule: RetryRule | RetrySettings | None, field: str) -> Retry | None:
+    # An empty rule of a put overrides nothing. In settings, it keeps the members that it does not name.
+    if rule is None or rule == RetryRule():
         return None
 
     def length(value: Any, name: str) -> int | None:

@@ -110,11 +110,6 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
         "Age of the oldest Idempotency-Key that is stored, in cluster time.",
         0 if oldest is None else (node.machine.now_ms - oldest.settled_ms) / 1000,
     )
-    yield _counter(
-        "coterie_task_slots_missed",
-        "Scheduled runs that were skipped because they were too late.",
-        node.machine.tasks.slots.missed,
-    )
     yield MetricValue("coterie_requests_under_way", "Requests in progress.", node.in_progress)
     yield MetricValue(
         "coterie_requests_parked", "Requests that wait, for example for a lock.", node.parked

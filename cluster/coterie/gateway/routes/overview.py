@@ -82,10 +82,10 @@ def _activities(tubes: list[Tube], pools: list[TaskPool], now_ms: int) -> Iterat
             )
     for pool in pools:
         for worker in pool.workers.values() if pool.counts[HELD] else ():
-            for run in worker.held.values():
-                held_ms = max(0, now_ms - run.since_ms)
+            for task in worker.held.values():
+                held_ms = max(0, now_ms - task.since_ms)
                 yield WorkerActivity(
-                    pool=pool.name, session=run.session, task=run.task.id, held_for_ms=held_ms
+                    pool=pool.name, session=task.session, task=task.id, held_for_ms=held_ms
                 )
     for tube in tubes:
         for waiter in tube.waiters:

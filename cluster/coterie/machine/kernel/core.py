@@ -93,8 +93,6 @@ class Core:
         blocked: the requests that wait for long pending work, by the kind and name of its object.
         turn: the source of due work with which the next entry begins; see `Machine._do_due_work`.
         names: sorted names of all objects, by collection, such as "rooms".
-        is_in_atomic_batch: the current command belongs to an atomic batch.
-        after_batch: functions to call at the end of that batch.
     """
 
     def __init__(self) -> None:
@@ -130,8 +128,6 @@ class Core:
         self.tallies = Tallies()
         self.primitives: dict[str, Primitive] = {}
         self.names: dict[str, Sorted] = {}
-        self.is_in_atomic_batch = False
-        self.after_batch: list[Callable[[], object]] = []
         self._kinds: dict[type[Command], str] = {}
         # Kind and name of the objects whose waiters may be granted something; see `settle`.
         self._dirty: deque[tuple[str, str]] = deque()

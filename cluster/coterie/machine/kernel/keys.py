@@ -48,7 +48,7 @@ _DATA_SIXTEENTHS: Final = 10
 _ORDINARY_SIXTEENTHS: Final = 13
 _RELEASE_SIXTEENTHS: Final = 15
 
-_DATA: Final = frozenset({"jobs", "tasks", "tickets", "fifos", "fifo tickets"})
+_DATA: Final = frozenset({"jobs", "schedules", "tasks", "tickets", "fifos", "fifo tickets"})
 
 
 def sixteenths_for(command: Command) -> int:

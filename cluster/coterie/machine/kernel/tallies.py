@@ -10,15 +10,15 @@ from bisect import bisect_left
 from collections import Counter, OrderedDict, defaultdict
 from typing import Final
 
-from coterie.api.tasks import LastRun
+from coterie.api.schedules import LastRun
 
 NAMES_MAX: Final = 1_000
 """Objects of one kind that have counters. The one that was idle for the longest time loses them."""
 
 LAST_LOSS_MS: Final = "last loss"
-"""Among the counters of a pool: the wall time at which it last missed a run."""
+"""Among the counters of a schedule: the wall time at which it last missed a run."""
 RUNS_KEPT_MAX: Final = 20
-"""Runs that are kept for each of NAMES_MAX scheduled tasks."""
+"""Runs that are kept for each of NAMES_MAX schedules."""
 
 REFUSAL_KEPT_MS: Final = 900_000
 """For this time after a refusal, its client is expected to try again."""
@@ -47,7 +47,7 @@ class Tallies:
     Attributes:
         by_kind: the counters of each object, by kind and name.
         held, waited: how long the grants of a kind have lasted, and how long their requests have waited.
-        runs: the last attempts of scheduled tasks, newest first, by pool and id.
+        runs: the last attempts of schedules, newest first, by name.
         refused: by kind and name, the cluster times of the first and the last of a series of requests that got no grant.
         dropped_early: cluster time at which a finished job last had to make room, and how long it had stayed.
     """
@@ -56,7 +56,7 @@ class Tallies:
         self.by_kind: defaultdict[str, OrderedDict[str, Counter[str]]] = defaultdict(OrderedDict)
         self.held: defaultdict[str, Durations] = defaultdict(Durations)
         self.waited: defaultdict[str, Durations] = defaultdict(Durations)
-        self.runs: OrderedDict[tuple[str, str], list[LastRun]] = OrderedDict()
+        self.runs: OrderedDict[str, list[LastRun]] = OrderedDict()
         self.refused: defaultdict[str, OrderedDict[str, tuple[int, int]]] = defaultdict(OrderedDict)
         self.dropped_early: tuple[int, int] | None = None
 
@@ -84,8 +84,13 @@ class Tallies:
         if len(objects) > NAMES_MAX:
             objects.popitem(last=False)
 
-    def add_run(self, pool: str, task: str, run: LastRun) -> None:
+    def add_run(self, name: str, run: LastRun) -> None:
         """Keep an attempt that has ended."""
-        self.runs[pool, task] = [run, *self.runs.pop((pool, task), ())][:RUNS_KEPT_MAX]
+        self.runs[name] = [run, *self.runs.pop(name, ())][:RUNS_KEPT_MAX]
         if len(self.runs) > NAMES_MAX:
             self.runs.popitem(last=False)
+
+    def forget(self, kind: str, name: str) -> None:
+        """Drop the counters and runs of a deleted schedule, so that a new one with its name does not inherit them."""
+        self.by_kind[kind].pop(name, None)
+        self.runs.pop(name, None)

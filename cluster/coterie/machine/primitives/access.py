@@ -268,7 +268,7 @@ class Access(Primitive):
         principal = token.principal
         if command.revoke_sessions:
             self._revoke_sessions(RevokeSessions(principal, "token deleted"), request)
-        if command.pause_schedules and self._core.accounts.of(principal).numbers["tasks"]:
+        if command.pause_schedules and self._core.accounts.of(principal).numbers["schedules"]:
             self._pause_schedules(principal)
         self.revision += 1
         return TokenDeleted(command.id, principal)

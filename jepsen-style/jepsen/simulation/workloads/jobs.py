@@ -52,7 +52,6 @@ from coterie.api.jobs import (
 )
 from coterie.api.limits import JOB_DATE_MARGIN_MS
 from coterie.api.schema.base import Command, Outcome
-from coterie.api.tasks import TasksPut
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
 from jepsen.simulation.checker import Checker, Complain, Entry, views_of
@@ -289,9 +288,8 @@ class JobChecker(Checker):
                     self.complain("one job per key", f"{event} at {entry.index}")
 
     def _scheduled(self, entry: Entry) -> None:
-        """Check that a slot of a schedule with a job puts exactly one, and that nothing else does."""
+        """Check that a slot of a schedule puts exactly one job, and that nothing else does."""
         asked = {one.outcome.job for one in entry.fresh if isinstance(one.outcome, JobPut)}
-        is_changed = any(isinstance(one.outcome, TasksPut) for one in entry.fresh)
         nothing = Event("", "", "")
         for before, event in pairwise([nothing, *entry.events, nothing]):
             id = dict(before.more).get("job")
@@ -303,10 +301,7 @@ class JobChecker(Checker):
                 assert id is not None
                 self._live[id] = Live(before.name, None, 60_000, 0, None, is_scheduled=True)
                 self.count("scheduled")
-            pool = entry.machine.tasks.pools.get(event.name) if is_fired else None
-            task = None if pool is None else pool.tasks.get(dict(event.more)["task"])
-            is_missing = task is not None and task.job is not None and not is_changed and not is_put
-            if is_missing or (is_put and not is_fired):
+            if is_put != is_fired:
                 self.complain("one job per slot", f"{before} and {event} at {entry.index}")
 
     def _inspect(self, entry: Entry, command: Command | None, outcome: Outcome) -> None:

@@ -1,27 +1,19 @@
-"""Tasks: workers that share pools and die during their work, and schedules.
+"""Tasks: workers that share pools and die during their work.
 
-The checker tracks tasks by the outcomes, and compares them with the state machine. It gets slots from
-events, and calculates them independently.
+The checker tracks tasks by the outcomes, and compares them with the state machine.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any
 
 from coterie.api.failures import Failure
-from coterie.api.limits import CLOCK_STEP_MS
 from coterie.api.schema.base import Command
 from coterie.api.sessions import SessionClosed
 from coterie.api.tasks import (
-    ALLOW,
-    BUFFER,
-    SKIP,
     FinishTasks,
-    JobTemplate,
     LeavePool,
     NewTask,
-    PauseTask,
     PoolLeft,
     PoolNotFound,
     PoolRemoved,
@@ -30,8 +22,6 @@ from coterie.api.tasks import (
     RemovePool,
     RemoveTask,
     RunTask,
-    Schedule,
-    TaskRan,
     TaskRemoved,
     TasksFinished,
     TasksPut,
@@ -39,21 +29,15 @@ from coterie.api.tasks import (
     Work,
     Worked,
 )
-from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
 from jepsen.simulation.checker import Checker, Complain, Entry, NewOutcome
 from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
 
-MAIL, CRON = "tasks/mail", "tasks/cron"
-IDS = tuple(f"m{number}" for number in range(10))
-SECOND_MS = 1_000
+MAIL, READERS = "tasks/mail", "tasks/readers"
+"""The pool of ordinary tasks, and that of permanent ones."""
 
-SCHEDULES = {
-    "tick": Schedule(SECOND_MS, 0, "", "", SKIP, 5_000, 0),
-    "tock": Schedule(2 * SECOND_MS, 0, "", "", ALLOW, 3_000, 500),
-    "tack": Schedule(SECOND_MS, 0, "", "", BUFFER, 5_000, 0),
-}
+IDS = tuple(f"m{number}" for number in range(10))
 
 
 @dataclass(slots=True)
@@ -61,11 +45,10 @@ class PoolPage:
     """A pool in the checker.
 
     Attributes:
-        tasks: ids of one-time and of scheduled tasks, with their data.
+        tasks: ids of the tasks, with their data.
         renewed: tasks whose data changed while they were held. They run again.
         held: session and id by token.
-        workers: sessions that have requested tasks, with the only tasks that they accept.
-        is_choosy: some workers did not accept all tasks.
+        workers: sessions that have requested tasks.
         cap: of the pool; 0: none.
         delayed: number of tasks that waited for their next attempt after the last entry.
     """
@@ -73,31 +56,24 @@ class PoolPage:
     tasks: dict[str, bytes | None] = field(default_factory=dict)
     renewed: set[str] = field(default_factory=set)
     held: dict[int, tuple[str, str]] = field(default_factory=dict)
-    workers: dict[str, tuple[str, ...] | None] = field(default_factory=dict)
-    is_choosy: bool = False
+    workers: set[str] = field(default_factory=set)
     cap: int = 0
     delayed: int = 0
 
 
 class TaskChecker(Checker):
-    """Check for one holder per task, fair shares, no lost tasks, and each slot exactly once."""
+    """Check for one holder per task, fair shares, and no lost tasks."""
 
     def __init__(self, complain: Complain) -> None:
         super().__init__(complain)
         self._pools: dict[str, PoolPage] = {}
-        self._slots: dict[tuple[str, str], int] = {}
-        self._passed: dict[tuple[str, str], int] = {}
-        self._ran: dict[tuple[str, str], int] = {}
-        self._buffered: dict[tuple[str, str], int] = {}
         # Sessions that may still run a removed task: pool and id → token → session.
         self._stopping: dict[tuple[str, str], dict[int, str]] = {}
         # Pools that remove tasks in steps, before or after the current entry.
         self._removing: set[str] = set()
-        self._wall_ms = self._wall_before_ms = 0
 
     def applied(self, entry: Entry) -> None:
-        """Process expired sessions, then slots, then the outcomes in order."""
-        self._follow_clock(entry.machine.core.wall_ms)
+        """Process expired sessions, then the outcomes in order."""
         closed = {one.session for _, _, one in entry.fresh if isinstance(one, SessionClosed)}
         for session in entry.ending - closed:
             self._forget(entry, session)
@@ -105,7 +81,6 @@ class TaskChecker(Checker):
         for parked in entry.queued:
             if isinstance(parked.command, Work):
                 self._join(parked.command, entry.ending)
-        self._follow_slots(entry)
         removing = {name for name, pool in entry.machine.tasks.pools.items() if pool.removal}
         self._removing |= removing
         for fresh in entry.fresh:
@@ -116,28 +91,19 @@ class TaskChecker(Checker):
         self._compare(entry.index, entry.machine)
 
     def finish(self, machine: Machine) -> None:
-        """Check that no worker waits for a free task, and that every schedule continues."""
-        wall_ms = machine.core.wall_ms
-        for name, page in self._pools.items():
+        """Check that no worker waits for a free task."""
+        for name in self._pools:
             info = machine.tasks.view(name, machine.now_ms)
             assert info is not None
-            tasks = list(machine.tasks.tasks_of(name, machine.now_ms))
-            free = {task.id for task in tasks if any(run.state == "free" for run in task.runs)}
-            for worker in info.sessions:
-                only = page.workers[worker.session]
-                if worker.waiting and free and (only is None or free.intersection(only)):
-                    self.complain("no stuck waiter", f"{name} has waiters although {free} are free")
-            for task in tasks:
-                if task.schedule and not task.schedule.paused and task.next_slot_ms is None:
-                    self.complain("schedules go on", f"{task} has no next slot at {wall_ms}")
+            if info.free_count and any(worker.waiting for worker in info.sessions):
+                self.complain("no stuck waiter", f"{name} has waiters although tasks are free")
 
     # The holders.
 
     def _join(self, work: Work, gone: frozenset[str]) -> None:
         if work.session not in gone:
             page = self._pools.setdefault(work.pool, PoolPage())
-            page.workers[work.session] = work.only
-            page.is_choosy |= work.only is not None
+            page.workers.add(work.session)
 
     def _stop(self, pool: str, id: str) -> None:
         """Remove a task. Its holder may still run it."""
@@ -160,7 +126,7 @@ class TaskChecker(Checker):
         """Remove what an ending session has lost."""
         for page in self._pools.values():
             if session in entry.gone:
-                page.workers.pop(session, None)
+                page.workers.discard(session)
             for token, (holder, _) in list(page.held.items()):
                 if holder == session and entry.has_lost(session, token):
                     del page.held[token]
@@ -190,7 +156,7 @@ class TaskChecker(Checker):
                 self._stopped(outcome.pool, command.session)
         elif isinstance(outcome, PoolLeft) and isinstance(command, LeavePool):
             page = self._pools.get(outcome.pool, PoolPage())
-            page.workers.pop(command.session, None)
+            page.workers.discard(command.session)
             # A release does not wait for a removal in steps, whose response is still held back.
             removed = sum(
                 [*holders.values()].count(command.session)
@@ -211,12 +177,12 @@ class TaskChecker(Checker):
             self.count("released", len(outcome.released))
 
     def _finished(self, outcome: TasksFinished) -> None:
-        """Remove a finished one-time task, unless it has new data."""
+        """Remove a finished task, unless it has new data or is permanent."""
         for id in outcome.finished:
             page = self._pools[outcome.pool]
             if id in page.renewed:
                 page.renewed.remove(id)
-            elif id not in SCHEDULES:
+            elif outcome.pool != READERS:
                 del page.tasks[id]
         self.count("finished", len(outcome.finished))
 
@@ -229,8 +195,7 @@ class TaskChecker(Checker):
             return
         page = self._pools.setdefault(worked.pool, PoolPage())
         many = max(most.get(worked.pool, 0), len(page.workers)) + len(entry.queued) + 1
-        page.workers[worked.session] = command.only
-        page.is_choosy |= command.only is not None
+        page.workers.add(worked.session)
         for given in worked.given_back:
             id, token = given.id, given.token
             holders = self._stopping.get((worked.pool, id), {})
@@ -256,7 +221,7 @@ class TaskChecker(Checker):
             is_new = True
             entry.gave(task.token, (worked.session, task))
             others = [h for h in page.held.values() if h[1] == task.id]
-            if others and task.id != "tock":
+            if others:
                 self.complain(
                     "one holder of a task", f"{worked} at {entry.index}: also held by {others}"
                 )
@@ -274,7 +239,7 @@ class TaskChecker(Checker):
 
     def _fair(self, entry: Entry, worked: Worked, page: PoolPage, many: int, is_new: bool) -> None:
         """Check that the share is the number of tasks divided by that of workers, now or before."""
-        if is_new and not page.is_choosy and len(worked.tasks) > worked.share:
+        if is_new and len(worked.tasks) > worked.share:
             self.complain("fair shares", f"{worked} at {entry.index}: more than its share")
         if worked.pool == MAIL and not any(f.command is not None for f in entry.fresh[1:]):
             # No other command of the entry could have changed the numbers.
@@ -314,7 +279,6 @@ class TaskChecker(Checker):
             del page.tasks[id]
             page.renewed.discard(id)
             self._stop(pool, id)
-            self._unslot(pool, id)
 
     def _handed_in(
         self, entry: Entry, command: FinishTasks | ReleaseTasks, done: tuple[str, ...]
@@ -344,105 +308,16 @@ class TaskChecker(Checker):
                 continue  # It loses its tasks over several entries; no request sees that.
             views = list(machine.tasks.tasks_of(name, machine.now_ms))
             ids = {task.id for task in views}
-            page.delayed = sum(run.state == "delayed" for task in views for run in task.runs)
+            page.delayed = sum(task.state == "delayed" for task in views)
             if ids != page.tasks.keys():
                 self.complain("tasks", f"{name} after {index}: found {ids}; expected {page.tasks}")
             held: dict[int, tuple[str, str]] = {
-                run.token: (run.holder, task.id)
-                for task in views
-                for run in task.runs
-                if run.token is not None and run.holder is not None
+                task.token: (task.holder, task.id) for task in views if task.token and task.holder
             }
             if held != page.held:
                 self.complain("tasks", f"{name} after {index}: found {held}; expected {page.held}")
-            for task in views:
-                if task.next_slot_ms is not None and task.schedule is not None:
-                    every_ms = task.schedule.every_ms or 0
-                    latest_ms = machine.core.wall_ms + 2 * CLOCK_STEP_MS + every_ms
-                    if task.next_slot_ms > latest_ms and not machine.is_behind:
-                        self.complain("schedules go on", f"{task} after {index}")
-
-    # The time when it is due.
-
-    def _follow_clock(self, wall_ms: int) -> None:
-        """After the clock was set back, slots may be missing until it has caught up."""
-        if wall_ms < self._wall_ms - CLOCK_STEP_MS:
-            self._wall_before_ms = max(self._wall_before_ms, self._wall_ms)
-            self._wall_ms = wall_ms
-            self._slots.clear()
-        elif 0 < self._wall_before_ms <= wall_ms:
-            self._wall_before_ms = 0
-            self._slots.clear()
-        self._wall_ms = max(self._wall_ms, wall_ms)
-
-    def _follow_slots(self, entry: Entry) -> None:
-        """Check the events of tasks in order. A manual run has no slot, but can fill the buffer."""
-        events = [event for event in entry.events if event.kind == "task"]
-        wall_ms = entry.machine.core.wall_ms
-        manual: dict[int, TaskRan] = {}
-        for fresh in entry.fresh:
-            if isinstance(fresh.outcome, TaskRan):
-                made = ("task", fresh.outcome.task), ("slot_ms", wall_ms)
-                # It comes after a slot with the same time.
-                for at, event in reversed(list(enumerate(events))):
-                    if at not in manual and event.more == made and event.what != "granted":
-                        manual[at] = fresh.outcome
-                        break
-        for at, event in enumerate(events):
-            if at not in manual:
-                self._slot(entry, event)
-            elif event.what == "buffered":
-                self._buffered[manual[at].pool, manual[at].task] = wall_ms
-
-    def _slot(self, entry: Entry, event: Event) -> None:
-        """Check that slots are multiples of the interval, increase, and that none is missing."""
-        more: dict[str, Any] = dict(event.more)
-        id, slot_ms = more.get("task"), more.get("slot_ms")
-        if id not in SCHEDULES or event.what not in {
-            "fired",
-            "missed",
-            "skipped",
-            "buffered",
-            "resumed",
-            "paused",
-        }:
-            return
-        key = (event.name, id)
-        if entry.is_late and id not in self._pools.get(event.name, PoolPage()).tasks:
-            return  # Its removal is in progress.
-        if event.what in {"resumed", "paused"}:
-            self._slots.pop(key, None)
-            self._passed.pop(key, None)
-            return
-        self.count(f"slots {event.what}", more.get("slots", 1))
-        if slot_ms is None:
-            self._passed[key] = self._passed.get(key, 0) + more["slots"]
-            return
-        if event.what == "fired" and self._buffered.get(key) == slot_ms:
-            del self._buffered[key]
-            return  # It has waited for the previous run.
-        if event.what == "buffered":
-            self._buffered[key] = slot_ms
-        schedule = SCHEDULES[id]
-        if slot_ms % schedule.every_ms or slot_ms > entry.machine.core.wall_ms:
-            self.complain("slots", f"{event} at {entry.index}, wall {entry.machine.core.wall_ms}")
-        if event.what != "missed" and (
-            entry.machine.core.wall_ms - slot_ms > schedule.catchup_ms + schedule.jitter_ms
-        ):
-            self.complain("slots", f"{event} at {entry.index}, too late to be run")
-        last_ms, passed = self._slots.get(key), self._passed.pop(key, 0)
-        next_ms = slot_ms if last_ms is None else last_ms + (1 + passed) * schedule.every_ms
-        # After the clock was set back, a schedule continues after the last slot that has run.
-        may_skip = last_ms is not None and last_ms < self._ran.get(key, 0) < slot_ms
-        if slot_ms < next_ms or (slot_ms > next_ms and not may_skip):
-            self.complain("slots", f"{event} at {entry.index} after {last_ms} and {passed} missed")
-        if event.what != "missed":
-            self._ran[key] = slot_ms
-        self._slots[key] = slot_ms
-
-    def _unslot(self, pool: str, id: str) -> None:
-        for known in (self._slots, self._passed, self._ran, self._buffered):
-            known.pop((pool, id), None)
+            if name == READERS and any(task.state == "failed" for task in views):
+                self.complain("tasks", f"{name} after {index}: a permanent task was given up")
 
 
 def turn(client: Client, session: Session) -> Part:
@@ -454,32 +329,22 @@ def turn(client: Client, session: Session) -> Part:
     elif draw < 0.28:
         yield from client.call(RemoveTask(MAIL, rng.choice(IDS)))
     elif draw < 0.29:
-        yield from client.call(RemovePool(rng.choice((MAIL, CRON))))
+        yield from client.call(RemovePool(rng.choice((MAIL, READERS))))
     elif draw < 0.31:
-        id = rng.choice([*SCHEDULES, *IDS])
-        yield from client.call(RunTask(CRON if id in SCHEDULES else MAIL, id))
-    elif draw < 0.35:
-        id = rng.choice(list(SCHEDULES))
-        yield from client.call(PauseTask(CRON, id, rng.random() < 0.4))
+        yield from client.call(RunTask(rng.choice((MAIL, READERS)), rng.choice(IDS)))
     else:
-        yield from _work(client, session, MAIL if rng.random() < 0.6 else CRON)
+        yield from _work(client, session, MAIL if rng.random() < 0.7 else READERS)
 
 
 def _put(client: Client) -> Part:
     rng = client.rng
-    if rng.random() < 0.5:
-        most = rng.choice((0, 2))
-        tasks = tuple(
-            NewTask(id, schedule=schedule, max_failures=most) for id, schedule in SCHEDULES.items()
-        )
-        jobs = (("tick", JobTemplate("orders", group="cron")),) if rng.random() < 0.3 else None
-        yield from client.call(PutTasks(CRON, tasks, jobs=jobs))
-        return
+    pool, most = rng.choice((MAIL, MAIL, READERS)), rng.choice((0, 2))
     tasks = tuple(
-        NewTask(id, rng.choice((None, b"x"))) for id in rng.sample(IDS, rng.randrange(1, 7))
+        NewTask(id, rng.choice((None, b"x")), max_failures=most, permanent=pool == READERS)
+        for id in rng.sample(IDS, rng.randrange(1, 7))
     )
     cap, give_back = rng.choice((None, 0, 3)), rng.choice((None, True, True, False))
-    yield from client.call(PutTasks(MAIL, tasks, rng.random() < 0.1, cap, give_back))
+    yield from client.call(PutTasks(pool, tasks, rng.random() < 0.1, cap, give_back))
 
 
 def _work(client: Client, session: Session, pool: str) -> Part:
@@ -488,8 +353,7 @@ def _work(client: Client, session: Session, pool: str) -> Part:
     wait_ms = 0 if rng.random() < 0.4 else rng.randrange(50, 2_500)
     give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
     limit = rng.choice((None, None, 1, 3))
-    only = rng.choice((None, None, ("tick",), ("tock", "tack"))) if pool == CRON else None
-    command = Work(session.id, pool, limit, wait_ms, only, stops_at_once=rng.random() < 0.5)
+    command = Work(session.id, pool, limit, wait_ms, stops_at_once=rng.random() < 0.5)
     worked = yield from client.call(command, give_up_us=give_up_us)
     session.note(worked)
     if isinstance(worked, Worked) and worked.given_back and not command.stops_at_once:

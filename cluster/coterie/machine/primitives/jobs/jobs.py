@@ -66,7 +66,6 @@ from coterie.api.jobs import (
     ReserveJobs,
     RetryJobs,
     ReturnJob,
-    ScheduledBy,
     SetTube,
     Touched,
     TouchJob,
@@ -170,7 +169,7 @@ class Jobs(WallTimePrimitive):
     # Commands.
 
     def put(
-        self, command: PutJob, _: RequestId | None, schedule: ScheduledBy | None = None
+        self, command: PutJob, _: RequestId | None, schedule: str | None = None
     ) -> JobPut | Refusal:
         """Add a job. A waiting worker can get it in the same step."""
         core, name = self._core, command.tube
@@ -187,9 +186,11 @@ class Jobs(WallTimePrimitive):
         due_at_ms = wall_ms = core.wall_ms
         shift_ms = store.order.shift_ms()
         if command.at_ms is not None:
-            delay_ms, at_ms = store.delay_of(command)
             due_at_ms = command.at_ms
-            delay_ms = delay_ms and store.delay_after_equal_dates(delay_ms, due_at_ms)
+            # A buffered slot is due even if the clock was set back since.
+            if due_at_ms > wall_ms and schedule is None:
+                at_ms = due_at_ms
+                delay_ms = store.delay_after_equal_dates(at_ms - wall_ms, at_ms)
         elif command.delay_ms or command.overdue_ms:
             delay_ms, at_ms = store.delay_of(command)
             due_at_ms += delay_ms - command.overdue_ms
@@ -223,14 +224,14 @@ class Jobs(WallTimePrimitive):
         store.make_ready(job, delay_ms, at_ms)
         return JobPut(job.id, name, STATES[job.state])
 
-    def put_for(self, principal: str, command: PutJob, schedule: ScheduledBy) -> Refusal | None:
+    def put_for(self, principal: str, command: PutJob, schedule: str) -> JobPut | Refusal:
         """Add a job for a schedule, within the limits of its principal."""
         core = self._core
         before = core.principal, core.limited
         core.principal = core.limited = principal
         outcome = core.no_room_for(command) or self.put(command, None, schedule)
         core.principal, core.limited = before
-        return outcome if isinstance(outcome, Refusal) else None
+        return outcome
 
     def reserve(self, command: ReserveJobs, _: RequestId) -> Outcome | Parked:
         """Reserve ready jobs. If there are none, wait or return an empty list."""

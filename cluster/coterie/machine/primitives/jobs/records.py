@@ -14,7 +14,7 @@ from typing import Annotated
 from msgspec import Meta
 from msgspec.structs import asdict, astuple
 
-from coterie.api.jobs import Retry, ScheduledBy, TubeSettings
+from coterie.api.jobs import Retry, TubeSettings
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.jobs import rates
@@ -96,7 +96,7 @@ class _JobRecord(Record):
     keep_ms: int = 0
     name: str | None = None
     retry: Retry | None = None
-    schedule: ScheduledBy | None = None
+    schedule: str | None = None
 
 
 class _ReservationRecord(Record):

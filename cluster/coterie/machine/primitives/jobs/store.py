@@ -15,7 +15,7 @@ from coterie.api import limits
 from coterie.api.failures import TIME_TO_RUN_EXCEEDED, Failure, LastError
 from coterie.api.jobs import STATES, PutJob, ReleaseJob, TubeSettings
 from coterie.api.jobs import Reservation as ReservedJob
-from coterie.api.tasks import LastRun
+from coterie.api.schedules import LastRun
 from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core

@@ -18,7 +18,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from coterie.api.failures import LastError
-from coterie.api.jobs import STATES, PutJob, Retry, ScheduledBy, TubeSettings
+from coterie.api.jobs import STATES, PutJob, Retry, TubeSettings
 from coterie.machine.kernel.budget import Budget
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
@@ -168,7 +168,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
         history: None if all counters are 0.
         at_ms: wall time at which a delayed job is ready at the latest.
         keep_ms: how long it stays after it is done or cancelled.
-        schedule: the task that has put it.
+        schedule: name of the schedule that has put it.
     """
 
     counts_as: ClassVar[str] = "jobs"
@@ -195,7 +195,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
     keep_ms: int = 0
     name: str | None = None
     retry: Retry | None = None
-    schedule: ScheduledBy | None = None
+    schedule: str | None = None
 
     @property
     def place(self) -> int:
@@ -221,7 +221,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
     def data_bytes(self) -> int:
         size = content_bytes(self)
         if self.schedule is not None:
-            size += 700 + text_bytes(self.schedule.pool, self.schedule.task)
+            size += 500 + text_bytes(self.schedule)
         return size
 
     @property

@@ -1,1 +1,1 @@
-"""Tasks: `tasks.py` executes commands, `store.py`, `runs.py` and `slots.py` change the state."""
+"""Tasks: `tasks.py` executes commands, `store.py` and `states.py` change the state."""

@@ -4,48 +4,37 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.api.tasks import (
-    BUFFER,
-    SKIP,
-    FinishTasks,
-    NewTask,
-    PauseTask,
-    PutTasks,
-    RunTask,
-    SlotSet,
-    SlotVoid,
-    TaskRan,
-)
+from coterie.api.schedules import BUFFER, SKIP, RunSchedule, SlotSet, SlotVoid
 from coterie.node import schedules
 from tests.machine.drive import set_steps
-from tests.machine.primitives.test_tasks import WallDrive, every, scheduled
+from tests.machine.primitives.test_schedules import ScheduleDrive, every, pause, scheduled
 
 NOW = 1_767_225_600_000
 HOUR = 3_600_000
 YEAR = 366 * 24 * HOUR
 
 
-class Cluster(WallDrive):
+class Cluster(ScheduleDrive):
     """A machine whose next slots are computed as on a leader, by its wall clock."""
 
     def pass_time(self, wall_ms: int, seconds: int = 1) -> None:
-        """The wall clock goes on from here; task a is finished as soon as it can be."""
+        """The wall clock goes on from here; jobs are finished as soon as they are put."""
         for second in range(seconds):
             self.wall_ms = wall_ms + second * 1_000
             self.at(self.machine.now_ms + 1_000)
-            for wanted in self.machine.tasks.slot_requests():
+            for wanted in self.machine.schedules.slots.requests():
                 self.one(schedules.answer(wanted, self.wall_ms))
             self.at(self.machine.now_ms)
-            self.one(FinishTasks(None, "p", (("a", None),)))
+            self.finish_jobs()
 
 
 def minutely(wall_ms: int = NOW) -> Cluster:
-    """Schedule task a for every minute, and let some minutes pass."""
+    """Set schedule a to every minute, and let some minutes pass."""
     cluster = Cluster()
     cluster.wall_ms = wall_ms
     cluster.one(every(SKIP, 60_000, every_ms=60_000))
     cluster.pass_time(wall_ms, 150)
-    assert cluster.task().fired == 2
+    assert cluster.schedule().fired == 2
     return cluster
 
 
@@ -56,9 +45,9 @@ class TestWrongClocks:
         cluster = minutely()
         at_ms = cluster.wall_ms + 1_000
         cluster.pass_time(at_ms + ahead_ms, 3)
-        fired = cluster.task().fired
+        fired = cluster.schedule().fired
         cluster.pass_time(at_ms + 3_000, 10 * 60)
-        assert cluster.task().fired >= fired + 9
+        assert cluster.schedule().fired >= fired + 9
 
     @pytest.mark.parametrize("behind_ms", [2 * 60_000, HOUR, YEAR])
     def test_a_clock_that_is_set_back_runs_nothing_twice(self, behind_ms: int) -> None:
@@ -66,42 +55,39 @@ class TestWrongClocks:
         cluster = minutely()
         at_ms = cluster.wall_ms + 1_000
         cluster.pass_time(at_ms - behind_ms, 3)
-        assert cluster.task().fired == 2
+        assert cluster.schedule().fired == 2
         cluster.pass_time(at_ms + 3_000, 60)
-        assert cluster.task().fired == 3
+        assert cluster.schedule().fired == 3
 
     def test_a_slot_can_arrive_before_its_schedule_has_followed_the_clock(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """One entry does not have the steps for all schedules."""
         cluster = Cluster()
-        cluster.wall_ms, schedule = (
-            NOW + HOUR,
-            every(SKIP, 60_000, every_ms=60_000).tasks[0].schedule,
-        )
-        cluster.one(PutTasks("p", tuple(NewTask(id, schedule=schedule) for id in "abcdefgh")))
+        cluster.wall_ms = NOW + HOUR
+        cluster.ask(*(every(SKIP, 60_000, 60_000, name) for name in "abcdefgh"))
         cluster.wall_ms = NOW
         with monkeypatch.context() as patch:
             set_steps(patch, 1)
-            cluster.ask(schedules.answer(cluster.machine.tasks.slot_requests()[0], NOW))
+            cluster.ask(schedules.answer(cluster.machine.schedules.slots.requests()[0], NOW))
         cluster.pass_time(NOW, 150)
-        assert cluster.task().fired == 2
+        assert cluster.schedule().fired == 2
 
     def test_schedules_continue_after_a_late_correction_of_the_clock(self) -> None:
         """It was an hour ahead all the time."""
         cluster = minutely(NOW + HOUR)
         cluster.pass_time(NOW + 3 * 60_000, 5 * 60)
-        assert cluster.task().fired >= 2 + 4
+        assert cluster.schedule().fired >= 2 + 4
 
     def test_a_small_step_back_runs_no_slot_twice(self) -> None:
         """Clocks of two leaders may differ by that."""
         cluster = minutely()
-        slot_ms = cluster.task().next_slot_ms
+        slot_ms = cluster.schedule().next_slot_ms
         assert slot_ms is not None
         cluster.pass_time(slot_ms)
-        assert cluster.task().fired == 3
+        assert cluster.schedule().fired == 3
         cluster.pass_time(slot_ms - 30_000, 59)
-        assert cluster.task().fired == 3
+        assert cluster.schedule().fired == 3
 
     def test_a_nightly_run_is_neither_lost_nor_repeated(self) -> None:
         """An hour ahead, two hours before it is due; and an hour behind, just after it."""
@@ -113,12 +99,12 @@ class TestWrongClocks:
         cluster.pass_time(night_ms - 2 * HOUR)
         cluster.pass_time(night_ms - HOUR, 3)
         cluster.pass_time(night_ms - 2 * HOUR + 4_000)
-        assert cluster.task().fired == 0
+        assert cluster.schedule().fired == 0
         cluster.pass_time(night_ms)
-        assert cluster.task().fired == 1
+        assert cluster.schedule().fired == 1
         cluster.pass_time(night_ms - HOUR, 3)
         cluster.pass_time(night_ms + 4_000, 3)
-        assert cluster.task().fired == 1
+        assert cluster.schedule().fired == 1
 
     def test_putting_or_resuming_it_does_not_keep_the_wrong_time(self) -> None:
         """Regardless of the commands that were tried while the schedule was stopped."""
@@ -126,10 +112,10 @@ class TestWrongClocks:
         cluster.wall_ms = NOW + YEAR
         cluster.one(every(every_ms=60_000))
         cluster.pass_time(NOW + YEAR, 61)
-        cluster.one(PauseTask("p", "a", True))
+        cluster.one(pause())
         cluster.wall_ms = NOW
-        cluster.ask(every(every_ms=30_000), PauseTask("p", "a", False))
-        (wanted,) = cluster.machine.tasks.slot_requests()
+        cluster.ask(every(every_ms=30_000), pause(False))
+        (wanted,) = cluster.machine.schedules.slots.requests()
         assert wanted.after_ms == NOW
 
     def test_a_slot_from_a_wrong_clock_is_discarded_after_the_correction(self) -> None:
@@ -137,67 +123,57 @@ class TestWrongClocks:
         cluster = Cluster()
         cluster.wall_ms = NOW
         cluster.one(every(every_ms=60_000))
-        (wanted,) = cluster.machine.tasks.slot_requests()
+        (wanted,) = cluster.machine.schedules.slots.requests()
         assert cluster.one(schedules.answer(wanted, NOW + HOUR)) == SlotVoid()
-        (again,) = cluster.machine.tasks.slot_requests()
+        (again,) = cluster.machine.schedules.slots.requests()
         assert (again.after_ms, again.revision > wanted.revision) == (NOW, True)
 
     def test_a_schedule_that_seemed_finished_continues(self) -> None:
         """By the wrong clock, the schedule had no further slot."""
-        drive = WallDrive()
+        drive = ScheduleDrive()
         drive.wall_ms = NOW + YEAR
         drive.one(every())
         assert drive.slot(None) == SlotSet()
         drive.wall(NOW)
-        assert (drive.task().state, len(drive.machine.tasks.slot_requests())) == ("scheduled", 1)
+        assert (drive.schedule().state, len(drive.machine.schedules.slots.requests())) == (
+            "scheduled",
+            1,
+        )
 
 
 class TestChangesAndPauses:
     def test_another_schedule_during_the_jitter_loses_no_run(self) -> None:
         """The slot had come, and only waited for its jitter."""
-        drive = WallDrive()
+        drive = ScheduleDrive()
         drive.wall_ms = 1_000
         drive.one(every())
         drive.slot(2_000, 500)
         drive.wall(2_100)
         drive.one(every(every_ms=7_000))
-        assert [run.slot_ms for run in drive.task().runs] == [2_000]
-        assert drive.machine.tasks.slot_requests()[0].after_ms == 2_100
+        assert [run.due_at_ms for run in drive.schedule().runs] == [2_000]
+        assert drive.machine.schedules.slots.requests()[0].after_ms == 2_100
 
     def test_a_pause_during_the_jitter_loses_no_run(self) -> None:
-        """It is assigned when the schedule is resumed."""
-        drive = WallDrive()
-        (session,) = drive.open(10**6)
+        drive = ScheduleDrive()
         drive.wall_ms = 1_000
         drive.one(every())
         drive.slot(2_000, 500)
         drive.wall(2_100)
-        drive.one(PauseTask("p", "a", True))
-        assert drive.ids(session) == []
-        drive.one(PauseTask("p", "a", False))
-        assert [task.slot_ms for task in drive.work(session).tasks] == [2_000]
+        drive.one(pause())
+        assert drive.slots_of_runs() == [2_000]
 
-    def test_a_paused_task_hands_out_nothing_that_waits(self) -> None:
-        """It does when it is resumed."""
-        drive = scheduled()
-        (session,) = drive.open(10**6)
-        drive.wall(2_000)
-        drive.one(PauseTask("p", "a", True))
-        assert drive.ids(session) == []
-        drive.one(PauseTask("p", "a", False))
-        assert drive.ids(session) == ["a"]
-
-    def test_a_paused_task_withholds_released_runs_and_buffered_slots(self) -> None:
-        """Except for manual runs."""
+    def test_a_pause_holds_a_buffered_slot_back(self) -> None:
+        """But not a manual run."""
         drive = scheduled(BUFFER)
-        (session,) = drive.open(10**6)
         drive.wall(2_000)
         drive.slot(2_050)
-        held = drive.held(session)
         drive.wall(2_050)
-        drive.ask(PauseTask("p", "a", True), FinishTasks(session, "p", held))
-        assert drive.ids(session) == []
-        assert drive.one(RunTask("p", "a")) == TaskRan("p", "a", "started")
-        assert drive.ids(session) == ["a"]
-        drive.ask(FinishTasks(session, "p", drive.held(session)), PauseTask("p", "a", False))
-        assert [task.slot_ms for task in drive.work(session).tasks] == [2_050]
+        drive.one(pause())
+        drive.finish_jobs()
+        drive.wall(2_060)
+        assert drive.slots_of_runs() == []
+        drive.one(RunSchedule("a"))
+        assert drive.slots_of_runs() == [2_060]
+        drive.finish_jobs()
+        drive.one(pause(False))
+        assert drive.slots_of_runs() == [2_050]

@@ -1,0 +1,128 @@
+// Pools of tasks, with their workers.
+
+import { button } from "../actions.js";
+import { PAGE_SIZE, Problem } from "../api.js";
+import { client, revokeGrant } from "../clients.js";
+import { count, duration, number, relative } from "../format.js";
+import { trendsOf } from "../trends.js";
+import {
+  amount,
+  badge,
+  empty,
+  errorLine,
+  filter,
+  heading,
+  lastError,
+  link,
+  nothing,
+  notice,
+  pager,
+  section,
+  small,
+  table,
+} from "../ui.js";
+
+/** @import { Page } from "../route.js" */
+
+/** @type {Record<Api.TaskView["state"], import("../ui.js").Tone>} */
+const TONES = { held: "good", free: "info", delayed: "warning", blocked: "warning", failed: "bad" };
+
+/** @type {Page} */
+export async function pools(reader, { prefix, after }) {
+  const { pools, next } = await reader.get("/v1/pools", { prefix, after, limit: PAGE_SIZE });
+  return [
+    heading("Tasks", "The workers of a pool share its tasks.", filter("prefix", "Pool starts with")),
+    table(pools, (one) => one.pool, {
+      Pool: ({ pool }) => link(pool, "pool", { name: pool }),
+      Tasks: (one) => amount(one.task_count),
+      Free: (one) => amount(one.free_count),
+      Delayed: (one) => amount(one.delayed_count, "warning"),
+      Failed: (one) => amount(one.failed_count, "bad"),
+      Workers: (one) => amount(one.session_count),
+    }) ?? nothing("pools", "coterie tasks put imports customers"),
+    pager(next),
+  ];
+}
+
+/** @type {Page} */
+export async function pool(reader, { name = "", after }) {
+  const view = await reader.get("/v1/pools/{pool}", { pool: name, after, limit: PAGE_SIZE });
+  const { task_count, failed_count, failing, sessions } = view;
+  return [
+    heading(
+      name,
+      `Pool: ${count(task_count, "task")}, ${number(failed_count)} failed, ${count(sessions.length, "worker")}.`,
+    ),
+    failing.length > 0 &&
+      notice(
+        "bad",
+        "These permanent tasks keep failing: ",
+        failing.map((id, at) => [at > 0 && ", ", link(id, "task", { pool: name, id })]),
+      ),
+    await trendsOf(reader, "pool", name),
+    tasks(name, view.tasks),
+    pager(view.next),
+    section(
+      sessions.length > PAGE_SIZE ? `First ${PAGE_SIZE} workers` : "Workers",
+      table(sessions.slice(0, PAGE_SIZE), (worker) => worker.session, {
+        Session: (worker) => client(worker.session),
+        Running: (worker) => amount(worker.held),
+        "Fair share": (worker) => amount(worker.share),
+        Joined: (worker) => `${duration(worker.joined_for_ms)} ago`,
+      }) ?? empty("This pool has no workers."),
+    ),
+  ];
+}
+
+/** @type {Page} */
+export async function task(reader, { pool = "", id = "" }) {
+  const view = await reader.get("/v1/pools/{pool}/tasks/{task}", { pool, task: id });
+  return [
+    heading(id, ["Task of pool ", link(pool, "pool", { name: pool })]),
+    tasks(pool, [view]),
+    view.last_error && lastError(view.last_error),
+  ];
+}
+
+/**
+ * @param {string} pool
+ * @param {Api.TaskView[]} views
+ */
+const tasks = (pool, views) =>
+  table(views, (task) => task.id, {
+    Task: ({ id, permanent, principal }) => [
+      link(id, "task", { pool, id }),
+      small(permanent && "permanent"),
+      small(principal && `put by ${principal}`),
+    ],
+    State: ({ state, holder, held_for_ms, delayed_for_ms }) => [
+      badge(state === "held" ? "running" : state, TONES[state]),
+      small(holder && ["on ", client(holder), ` for ${duration(held_for_ms)}`]),
+      small(delayed_for_ms && `${duration(delayed_for_ms)} left`),
+    ],
+    Attempts: (task) => amount(task.attempts),
+    Failures: (task) => amount(task.failures, "bad"),
+    "Last error": ({ last_error: error }) => error && [relative(error.at_ms), errorLine(error)],
+    Actions: ({ id, state, holder, token }) => [
+      (state === "failed" || state === "delayed") && retry(pool, id),
+      revokeGrant("pools", pool, { session: holder, token }),
+    ],
+  }) ?? empty("This pool has no tasks.");
+
+/**
+ * @param {string} pool
+ * @param {string} task
+ */
+const retry = (pool, task) =>
+  button({
+    label: "Retry",
+    question: `Retry “${task}” now?`,
+    effect: `The next free worker of “${pool}” gets it.`,
+    needs: [`use tasks/${pool}`],
+    async run(send) {
+      /** @type {Api.TaskRan} */
+      const { run } = await send("POST /v1/pools/{pool}/tasks/{task}/run", { pool, task });
+      if (run === "skipped") throw new Problem(409, `task “${task}” is no longer failed or delayed`);
+      return `“${task}” was retried.`;
+    },
+  });

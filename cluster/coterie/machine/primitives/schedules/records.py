@@ -1,0 +1,132 @@
+"""A schedule in memory, and its record in a snapshot."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar, Final
+
+from coterie.api.failures import LastError
+from coterie.api.schedules import JobTemplate, LastRun, SlotRequest, Timing
+from coterie.machine.kernel.primitive import Layout, Record
+from coterie.machine.kernel.sizes import error_bytes, text_bytes
+
+KIND: Final = "schedule"
+
+FAILING_FROM: Final = 3
+"""Failed attempts in a row after which a schedule is reported."""
+
+
+def template_bytes(job: JobTemplate) -> int:
+    """Return the memory of the body and the texts of a job template."""
+    return len(job.body or b"") + text_bytes(job.tube, job.key, job.group, job.name)
+
+
+@dataclass(slots=True, eq=False)
+class Slot:
+    """The next slot of a schedule: a timer in wall time.
+
+    Attributes:
+        due_ms: `slot_ms` with its jitter.
+        deadline_ms: `due_ms` while the timer is set.
+        catchup_ms: its catch-up window, if the schedule has none.
+    """
+
+    schedule: Schedule
+    slot_ms: int
+    due_ms: int
+    deadline_ms: int
+    catchup_ms: int
+
+
+@dataclass(slots=True, eq=False)
+class Schedule:
+    """One schedule: its settings and its progress.
+
+    Attributes:
+        principal: the principal that has set its job last. The jobs count for this principal.
+        revision: unique number of the request for the next slot.
+        after_ms: the next slot is after this wall time.
+        seen_ms: wall time at which the next slot was requested or set.
+        ran_ms: the last slot that was run.
+        slot: None while it is requested, while paused, and after the last one.
+        is_over: there are no more slots.
+        buffered_ms: a slot that waits for the current run to end.
+        fired, skipped, missed: numbers of slots; a manual run counts as a slot.
+        failures: failed attempts since the last success, pause or change of the timing.
+        has_failed: a job was given up or refused since the last slot, and none has succeeded afterwards.
+        last_error: error of the last failed attempt, or the refusal of a job.
+        last_run: the last attempt that has ended.
+    """
+
+    counts_as: ClassVar[str] = "schedules"
+
+    name: str
+    timing: Timing
+    job: JobTemplate
+    paused: bool
+    principal: str = ""
+    revision: int = 0
+    after_ms: int = 0
+    seen_ms: int = 0
+    ran_ms: int = 0
+    slot: Slot | None = None
+    is_over: bool = False
+    buffered_ms: int | None = None
+    fired: int = 0
+    skipped: int = 0
+    missed: int = 0
+    failures: int = 0
+    has_failed: bool = False
+    last_error: LastError | None = None
+    last_run: LastRun | None = None
+
+    @property
+    def data_bytes(self) -> int:
+        return text_bytes(self.name) + template_bytes(self.job)
+
+    @property
+    def error_bytes(self) -> int:
+        """Memory of the texts of its last error."""
+        return error_bytes(self.last_error)
+
+    @property
+    def needs_slot(self) -> bool:
+        """Whether the next slot is requested from the leader."""
+        return not self.paused and self.slot is None and not self.is_over
+
+    @property
+    def request(self) -> SlotRequest:
+        """The request for the next slot."""
+        return SlotRequest(self.name, self.revision, self.timing, self.after_ms, self.principal)
+
+    @property
+    def is_failing(self) -> bool:
+        """Whether it needs attention. An operator who pauses it has seen that."""
+        return not self.paused and (self.has_failed or self.failures >= FAILING_FROM)
+
+
+class ScheduleRecord(Record):
+    """`slot`: the `slot_ms`, `due_ms` and `catchup_ms` of the next slot."""
+
+    name: str
+    timing: Timing
+    job: JobTemplate
+    paused: bool
+    principal: str
+    revision: int
+    after_ms: int
+    seen_ms: int
+    ran_ms: int
+    slot: tuple[int, int, int] | None
+    is_over: bool
+    buffered_ms: int | None
+    fired: int
+    skipped: int
+    missed: int
+    failures: int
+    has_failed: bool
+    last_error: LastError | None
+    last_run: LastRun | None
+
+
+LAYOUT: Final = Layout(ScheduleRecord, Schedule)
