@@ -43,11 +43,15 @@ async def put_at_once(producer: AsyncClient, jobs: int) -> set[type]:
 
 @pytest.mark.parametrize(
     ("programs", "size", "gap_ms"),
-    [(8, 450_000, 10_000), pytest.param(122, 3 << 20, 1_500, marks=pytest.mark.long)],
+    [(10, 900_000, 10_000), pytest.param(122, 3 << 20, 1_500, marks=pytest.mark.long)],
 )
 async def test_programs_each_put_100_jobs_and_close(
     site: Site, monkeypatch: pytest.MonkeyPatch, programs: int, size: int, gap_ms: int
 ) -> None:
+    """The table has room for over two programs, but not for all.
+
+    Each entry drops only some old outcomes, and the number of entries that 100 puts take varies.
+    """
     monkeypatch.setattr(limits, "KEYS_MEMORY_MAX", size)
     api, connect = site
     for _ in range(programs):
