@@ -122,7 +122,9 @@ def test_synchronous_python_comes_first() -> None:
 
 
 def test_every_primitive_has_a_page() -> None:
-    names = "sessions locks semaphores tickets fifos rooms jobs schedules tasks elections watch explain"
+    names = (
+        "sessions locks semaphores tickets fifos rooms jobs schedules tasks elections watch explain"
+    )
     assert {f"primitives/{name}.md" for name in names.split()} == set(PRIMITIVES)
 
 

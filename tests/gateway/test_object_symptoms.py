@@ -22,6 +22,7 @@ from coterie.gateway import object_symptoms
 from coterie.gateway.object_metrics import Reading
 from coterie.gateway.object_symptoms import described, find_symptoms
 from coterie.gateway.routes.metrics import warning_metrics
+from coterie.machine.kernel import tallies
 from coterie.testing.local_node import LocalNode
 from tests.api import test_cluster_symptoms
 from tests.api.advice import NAMES, parsed_values
@@ -119,6 +120,27 @@ async def test_each_condition_has_commands_that_parse(api: Api, name: str) -> No
             # A command names the object, or the job that the text names.
             jobs = [int(id) for id in re.findall(r"\bjob (\d+)", one.text)]
             assert any(value in values for value in ("NAME" if "`" in name else name, *jobs))
+
+
+async def test_a_run_in_a_former_tube_is_named(api: Api) -> None:
+    await api.call("PUT", "/v1/schedules/typo", {"every": "1h", "job": {"tube": "emials"}})
+    job = (await api.post("/v1/schedules/typo/run")).body["job"]
+    await api.call("PUT", "/v1/schedules/typo", {"job": {"tube": "emails"}})
+    api.node.advance(6 * MINUTE_MS)
+    advice = worst(api.node)["schedule_late"].advice
+    assert '"emials"' in advice
+    assert {(job,), "typo"} <= set(parsed_values(advice))
+
+
+async def test_a_missed_run_is_reported_among_many_busy_schedules(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Only the last few of them have counters."""
+    monkeypatch.setattr(tallies, "NAMES_MAX", 1)
+    await cause_all(api, "mail")
+    await api.call("PUT", "/v1/schedules/busy", {"every": "1h", "job": {"tube": "other"}})
+    await api.post("/v1/schedules/busy/run")
+    assert worst(api.node)["runs_missed"].name == "mail"
 
 
 async def test_each_condition_begins_at_its_threshold(api: Api) -> None:

@@ -300,7 +300,7 @@ class ScheduleNotFound(NotFound, frozen=True, tag=215):
     name: str
 
     def detail(self) -> str:
-        return f'there is no schedule "{self.name}"; a new one requires a tube, and either every or cron'
+        return f'there is no schedule "{self.name}"'
 
 
 ScheduleState: TypeAlias = Literal[

@@ -212,8 +212,10 @@ class _Tasks:
                 "These schedules were run by runners. A schedule now puts jobs, so they are paused:\n  "
                 + "\n  ".join(sorted(self._of_runners))
                 + "\nFor each one, start a worker for a tube, and run "
-                "`coterie schedules set NAME --tube TUBE` and `coterie schedules resume NAME`. "
-                "If its work never ends, delete the schedule, and run `coterie tasks put POOL ID --permanent`."
+                "`coterie schedules set NAME --tube TUBE` and `coterie schedules resume NAME`; "
+                "with access control, these need the right `use jobs/TUBE`.\n"
+                "If its work never ends, run `coterie tasks put POOL ID --permanent --data DATA` instead, "
+                "and then delete the schedule. `coterie schedules show NAME` has the data as the body of its job."
             )
         if self._renamed:
             found.append(
@@ -326,20 +328,11 @@ class _Tasks:
         template = [tube, *body, *options, job_name or id, retry]
         slot = None if slot_ms is None else [slot_ms, due_ms, catchup_ms]
         has_failed = any(run[7] == "failed" for run in runs)
-        return [
-            *(name, timing, template, paused, principal, revision, after_ms, seen_ms, ran_ms, slot),
-            *(
-                is_over,
-                buffered_ms,
-                fired,
-                skipped,
-                missed,
-                failures,
-                has_failed,
-                last_error,
-                last_run,
-            ),
-        ]
+        settings = name, timing, template, paused, principal
+        slots = revision, after_ms, seen_ms, ran_ms, slot, is_over, buffered_ms
+        results = fired, skipped, missed, failures, has_failed, last_error, last_run
+        missed_ms = 0
+        return [*settings, *slots, *results, missed_ms]
 
 
 def _task(task: Fields, runs: list[Fields]) -> Fields:

@@ -106,6 +106,8 @@ def test_the_job_of_a_schedule_keeps_its_tube(shell: Shell) -> None:
     job = json.loads(shell.line("coterie schedules show x -o json").out)["job"]
     assert (job["tube"], job["keep_ms"], job["key"], job["name"]) == ("b", 1_000, None, "n")
     assert (job["group"], job["ttr_ms"], job["retry"]["delay_ms"]) == ("g", 5_000, 2_000)
+    waiting = shell.line("coterie schedules run x -o name").out.strip()
+    assert f"coterie jobs cancel {waiting}" in shell.line(f"{schedule} --tube c").err
 
 
 def test_a_schedule_stays_paused_until_it_is_resumed(shell: Shell) -> None:

@@ -940,6 +940,8 @@ class JobModel(JobTables):
             job.quick_releases += 1
             if job.quick_releases > limits.QUICK_RELEASES_MAX:
                 job.delay_ms, date_ms = limits.QUICK_RELEASE_DELAY_MS, None
+                if job.group is None or self.tubes[job.tube].settings.group_limit != 1:
+                    job.place_ms = self.place_now()
         (self.after_failure if command.error else self.enqueue)(job, job.delay_ms, date_ms)
 
     def backoff_ms(self, job: ModelJob) -> int:
@@ -1035,6 +1037,13 @@ class JobModel(JobTables):
                 continue
             if is_retry and job.state == "ready" and not job.is_suspect:
                 continue
+            if is_retry and job.state == "failed" and job.key and not self.blocker(job):
+                failed = (one for one in self.ordered(name, "failed") if one.key == job.key)
+                newest = max(failed, key=lambda one: one.id)
+                if newest is not job and newest in found:
+                    changed.add(newest.id)
+                    self.retry(newest)
+                    freed.append(name)
             if is_retry and job.state == "failed" and (holder := self.blocker(job)):
                 blocked.append(BlockedJob(job.id, holder))
                 continue

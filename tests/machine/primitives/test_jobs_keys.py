@@ -66,6 +66,16 @@ def test_of_several_failed_jobs_with_one_key_only_the_newest_is_retried(drive: D
     assert drive.one(RetryJobs("mail")) == JobsRetried("mail", 1, 0, (BlockedJob(1, 2),))
 
 
+@pytest.mark.parametrize("selected", [(1, 2, 3), (3, 1, 2), (2, 3, 1)])
+def test_the_order_of_ids_does_not_choose_the_job(selected: tuple[int, ...]) -> None:
+    """The command line and the SDKs send the oldest first, which has the stalest data."""
+    drive = Drive()
+    for _ in selected:
+        put_failed(drive, "k")
+    outcome = drive.one(RetryJobs("mail", "failed", selected))
+    assert (outcome.retried, set(outcome.blocked)) == (1, {BlockedJob(1, 3), BlockedJob(2, 3)})
+
+
 def test_a_retry_of_many_jobs_goes_on_past_blocked_ones_and_ends(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -175,10 +175,26 @@ def test_a_job_waits_a_second_from_its_fourth_release_without_a_delay(
     for number in range(1, 6):
         clocks.at(1_000 * number)
         set_clock(clocks, 0)
-        moved = drive.one(ReleaseJob(1, taken(drive)[0].token, delay_ms=delay_ms))
+        moved = drive.one(ReleaseJob(1, drive.one(ReserveJob(1)).reservation.token, delay_ms=delay_ms))
         waits_ms.append(moved.ready_in_ms)
     assert waits_ms == [0, 0, 0, 1_000, 1_000]
     assert (seen(drive, 1).state, ids(taken(drive))) == ("delayed", [2])
+
+
+@pytest.mark.parametrize(("group_limit", "expected"), [(None, 6), (1, 1)])
+def test_slow_jobs_that_are_always_released_let_others_run(
+    clocks: Clocks, group_limit: int | None, expected: int
+) -> None:
+    """A round takes longer than their wait. Only an ordered group still waits for its first job."""
+    drive, reached = clocks.drive, set()
+    drive.one(SetTube("mail", group_limit))
+    drive.ask(*(put(group="g") for _ in range(6)))
+    for number in range(1, 30):
+        for job in taken(drive):
+            reached.add(job.job)
+            clocks.at(1_200 * number)
+            drive.one(ReleaseJob(job.job, job.token))
+    assert len(reached) == expected
 
 
 def test_workers_of_the_fronts_can_always_release_at_once(clocks: Clocks) -> None:

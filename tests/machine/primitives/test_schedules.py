@@ -17,6 +17,7 @@ from coterie.api.jobs import (
     JobPut,
     KickJob,
     PurgeTube,
+    PutJob,
     ReleaseJob,
     Reservation,
     Retry,
@@ -510,6 +511,16 @@ class TestJobs:
         drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
         assert ids(self.slots(drive)) == expected
         assert (drive.schedule().buffered_slot_ms is not None) == (overlap == BUFFER)
+
+    def test_a_slot_does_not_end_the_backoff_after_a_death(self, drive: ScheduleDrive) -> None:
+        """The job would start together with its neighbours again, and one of them is the culprit."""
+        drive.one(every())
+        drive.one(PutJob("mail", b"neighbour"))
+        assert len(self.slots(drive)) == 2
+        drive.at(drive.machine.core.now_ms + 60_000)
+        assert drive.schedule().state == "retrying"
+        self.slots(drive)
+        assert drive.schedule().state == "retrying"
 
     def test_a_slot_does_not_end_a_delay_without_an_error(self, drive: ScheduleDrive) -> None:
         drive.one(every())

@@ -153,14 +153,14 @@ class TestChangesAndPauses:
         assert [run.due_at_ms for run in drive.schedule().runs] == [2_000]
         assert drive.machine.schedules.slots.requests()[0].after_ms == 2_100
 
-    def test_a_pause_during_the_jitter_loses_no_run(self) -> None:
+    def test_a_pause_during_the_jitter_skips_the_run(self) -> None:
         drive = ScheduleDrive()
         drive.wall_ms = 1_000
         drive.one(every())
         drive.slot(2_000, 500)
         drive.wall(2_100)
         drive.one(pause())
-        assert drive.slots_of_runs() == [2_000]
+        assert (drive.slots_of_runs(), drive.schedule().skipped) == ([], 1)
 
     def test_a_pause_holds_a_buffered_slot_back(self) -> None:
         """But not a manual run."""

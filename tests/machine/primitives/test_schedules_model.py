@@ -90,7 +90,10 @@ class Model:
             one.counts[2] += 1
         else:
             one.ran_ms = slot_ms
-            self.fire(one, slot_ms)
+            if one.paused:
+                one.counts[1] += 1
+            else:
+                self.fire(one, slot_ms)
 
     def runs_of(self, name: str) -> list[tuple[int, int]]:
         return [(id, slot_ms) for id, (of, slot_ms, _) in self.jobs.items() if of == name]

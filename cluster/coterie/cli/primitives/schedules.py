@@ -69,8 +69,8 @@ def with_job(body: dict[str, Any]) -> dict[str, Any]:
     return body | ({"job": job} if job else {})
 
 
-def next_runs(client: BlockingClient, values: dict[str, Any], _: object) -> str:
-    """Return the next runs of a schedule in its time zone; nothing if they cannot be read."""
+def next_runs(client: BlockingClient, values: dict[str, Any], response: Any) -> str:
+    """Return the next runs of a schedule in its time zone, and the jobs that a change does not affect."""
     from coterie.node.schedules import following
 
     try:
@@ -88,7 +88,14 @@ def next_runs(client: BlockingClient, values: dict[str, Any], _: object) -> str:
     except (CoterieError, ValueError, KeyError):
         # The user may lack the right to read, or this machine may not know the time zone.
         return ""
-    return f"next runs: {', '.join(runs) or 'none'}"
+    lines = [f"next runs: {', '.join(runs) or 'none'}"]
+    if response["result"] == "changed" and (values.get("tube") or values.get("body")):
+        lines += (
+            f"job {run.job} was put earlier, and keeps its settings; to drop it: coterie jobs cancel {run.job}"
+            for run in view.runs
+            if run.state != "reserved"
+        )
+    return "\n".join(lines)
 
 
 def overview(page: dict[str, Any]) -> list[dict[str, Any]]:

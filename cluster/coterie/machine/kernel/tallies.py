@@ -15,8 +15,6 @@ from coterie.api.schedules import LastRun
 NAMES_MAX: Final = 1_000
 """Objects of one kind that have counters. The one that was idle for the longest time loses them."""
 
-LAST_LOSS_MS: Final = "last loss"
-"""Among the counters of a schedule: the wall time at which it last missed a run."""
 RUNS_KEPT_MAX: Final = 20
 """Runs that are kept for each of NAMES_MAX schedules."""
 
@@ -70,11 +68,6 @@ class Tallies:
             if len(objects) > NAMES_MAX:
                 objects.popitem(last=False)
         objects[name][what] += number
-
-    def count_loss(self, kind: str, name: str, what: str, wall_ms: int, number: int = 1) -> None:
-        """Add to a counter of work that will not be done, and store the time."""
-        self.count(kind, name, what, number)
-        self.by_kind[kind][name][LAST_LOSS_MS] = wall_ms
 
     def add_refusal(self, kind: str, name: str, now_ms: int) -> None:
         """Note that a request has ended without a grant, because the object was not free."""

@@ -319,6 +319,7 @@ class Jobs(WallTimePrimitive):
             job.counters.quick_releases += 1
             if job.counters.quick_releases > limits.QUICK_RELEASES_MAX:
                 delay_ms, at_ms = limits.QUICK_RELEASE_DELAY_MS, None
+                store.order.send_back(job)
         job.delay_ms = delay_ms
         if command.error is None:
             store.report(job, reservation, "released")
@@ -416,8 +417,15 @@ class Jobs(WallTimePrimitive):
             selection.remaining += store.failed.count_retriable(tube)
             selection.ids = chain((job.id for job in store.failed.retriable(tube)), selection.ids)
         for id in self._some(selection, command.tube, states):
-            if (holder := store.jobs[id].key_holder) is None:
-                store.retry(store.jobs[id])
+            job = store.jobs[id]
+            if job.state == FAILED and job.key is not None and job.key_holder is None:
+                # As without ids, the newest job with a key gets it, in any order of the ids.
+                newest = store.failed.keys.newest(tube.name, job.key)
+                if newest is not None and newest != id and newest in (command.ids or ()):
+                    store.retry(store.jobs[newest])
+                    retried += 1
+            if (holder := job.key_holder) is None:
+                store.retry(job)
                 retried += 1
             else:
                 blocked.append(BlockedJob(id, holder))

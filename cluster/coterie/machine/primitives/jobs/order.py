@@ -42,4 +42,12 @@ class Order:
         Otherwise, a job for next month would wait behind all jobs that arrive until then.
         """
         if not job.counters.attempts:
-            job.shift_ms = min(job.shift_ms, self.shift_ms() + self._core.wall_ms - job.due_at_ms)
+            job.shift_ms = min(job.shift_ms, self._shift_to_now(job))
+
+    def send_back(self, job: Job) -> None:
+        """Give a job the place of a new one, unless its group is ordered. It must be in no queue."""
+        if job.group is None or job.tube.settings.group_limit != 1:
+            job.shift_ms = self._shift_to_now(job)
+
+    def _shift_to_now(self, job: Job) -> int:
+        return self.shift_ms() + self._core.wall_ms - job.due_at_ms

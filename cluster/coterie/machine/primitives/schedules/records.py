@@ -52,6 +52,7 @@ class Schedule:
         is_over: there are no more slots.
         buffered_ms: a slot that waits for the current run to end.
         fired, skipped, missed: numbers of slots; a manual run counts as a slot.
+        missed_ms: the wall time at which it last missed a slot; 0 if that is not known.
         failures: failed attempts since the last success, pause or change of the timing.
         has_failed: a job was given up or refused since the last slot, and none has succeeded afterwards.
         last_error: error of the last failed attempt, or the refusal of a job.
@@ -79,6 +80,7 @@ class Schedule:
     has_failed: bool = False
     last_error: LastError | None = None
     last_run: LastRun | None = None
+    missed_ms: int = 0
 
     @property
     def data_bytes(self) -> int:
@@ -127,6 +129,7 @@ class ScheduleRecord(Record):
     has_failed: bool
     last_error: LastError | None
     last_run: LastRun | None
+    missed_ms: int
 
 
 LAYOUT: Final = Layout(ScheduleRecord, Schedule)

@@ -40,12 +40,13 @@ class Runs:
     def fire(self, schedule: Schedule, slot_ms: int) -> ScheduleRan:
         """Start a run for a slot, subject to the overlap rule.
 
-        This also ends the backoff of a run, which would otherwise stop the schedule long after an outage.
+        This also ends the backoff of a run, which would otherwise stop the schedule long after an outage. After the
+        death of a worker, the backoff stays: it keeps a job that kills its worker apart from its neighbours.
         """
         jobs, overlap = self.of(schedule.name), schedule.timing.overlap
         schedule.has_failed = False
         for job in self._core.budget.some(jobs):
-            if job.state == RETRYING:
+            if job.state == RETRYING and not job.counters.deaths:
                 self._jobs.store.end_delay(job)
         if len(jobs) < (RUNS_PER_SCHEDULE_MAX if overlap == ALLOW else 1):
             return self._put(schedule, slot_ms)
@@ -53,7 +54,7 @@ class Runs:
             schedule.buffered_ms = slot_ms
             self._emit("buffered", schedule, slot_ms)
             return ScheduleRan(schedule.name, "buffered")
-        return self._skip(schedule, slot_ms)
+        return self.skip(schedule, slot_ms)
 
     def run_now(self, schedule: Schedule) -> ScheduleRan:
         """End the delay of the oldest delayed or retrying job of a schedule, or else fire a slot."""
@@ -91,9 +92,10 @@ class Runs:
         if not isinstance(put, DuplicateKey):
             self._count_failure(schedule, LastError(put.code, "", None, core.wall_ms))
             schedule.has_failed = True
-        return self._skip(schedule, slot_ms, put.code)
+        return self.skip(schedule, slot_ms, put.code)
 
-    def _skip(self, schedule: Schedule, slot_ms: int, error: str | None = None) -> ScheduleRan:
+    def skip(self, schedule: Schedule, slot_ms: int, error: str | None = None) -> ScheduleRan:
+        """Count a slot that puts no job. `error` is the code with which its job was refused."""
         schedule.skipped += 1
         self._core.tallies.count(KIND, schedule.name, "skipped")
         self._emit("skipped", schedule, slot_ms, *([("error", error)] if error else []))

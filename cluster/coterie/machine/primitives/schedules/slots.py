@@ -47,7 +47,7 @@ class Slots:
     def change(self, schedule: Schedule, timing: Timing, paused: bool) -> None:
         """Give a schedule another timing, pause it, or resume it. Its next slot is after now.
 
-        If a slot was due and only waited for its jitter, it runs now.
+        If a slot was due and only waited for its jitter, it runs now; but a pause skips it.
         """
         due, was_paused = self.stop(schedule), schedule.paused
         schedule.timing, schedule.paused, schedule.failures = timing, paused, 0
@@ -155,13 +155,14 @@ class Slots:
             self._miss(schedule, 1, ("slot_ms", slot.slot_ms))
         else:
             schedule.ran_ms = slot.slot_ms
-            self._runs.fire(schedule, slot.slot_ms)
+            (self._runs.skip if schedule.paused else self._runs.fire)(schedule, slot.slot_ms)
         return slot.slot_ms
 
     def _miss(self, schedule: Schedule, count: int, *more: tuple[str, Any]) -> None:
         core = self._core
         schedule.missed += count
-        core.tallies.count_loss(KIND, schedule.name, "missed", core.wall_ms, count)
+        schedule.missed_ms = core.wall_ms
+        core.tallies.count(KIND, schedule.name, "missed", count)
         core.events.append(Event("missed", KIND, schedule.name, more=(*more, ("slots", count))))
 
     def _request_slot(self, schedule: Schedule) -> None:
