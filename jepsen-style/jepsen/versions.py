@@ -90,11 +90,12 @@ _NEW_FIELD_OF_A_VALUE: tuple[Change, ...] = (
         _newer("jitter"),
     ),
     _after("api/jobs.py", '"failed_blocks_group",', '        "retry.jitter",'),
+    _after("api/schedules.py", '"delay_ms", "delay_max_ms")),', '        "job.retry.jitter",'),
     _after("api/jobs.py", "RetryDelayMax | None = None", "    jitter: bool | None = None"),
     _after("api/jobs.py", "RetryDelayMax | None = KEEP", "    jitter: bool | None = KEEP"),
     ("gateway/routes/jobs.py", '"delay_max")', '"delay_max"), rule.jitter'),
 )
-"""`Retry` has a field `jitter`. It is inside commands, outcomes and records, and is a further setting of tubes."""
+"""`Retry` has a field `jitter`. It is inside commands, outcomes and records, and is a further setting of tubes and schedules."""
 
 LATER: tuple[Change, ...] = (
     *_NEW_SETTING,

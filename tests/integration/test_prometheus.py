@@ -239,5 +239,10 @@ async def test_all_queries_return_the_expected_series(tmp_path: Path) -> None:
         await prometheus.until("sum(coterie_ready)", {"": 2})
         assert await prometheus.query(KEDA) == {"": 7}
         await cluster.repair()
-        await call(cluster, "POST /v1/tubes/mail/purge")
+        # Only two tubes have series. Let this one have finished work, and the others no backlog.
+        (job,) = (await call(cluster, "POST /v1/tubes/mail/reserve"))["jobs"]
+        await call(cluster, f"POST /v1/jobs/{job['job']}/delete", token=job["token"])
+        await call(cluster, "PUT /v1/schedules/ticks", paused=True)
+        for tube in "ticks", "cron", "mail":
+            await call(cluster, f"POST /v1/tubes/{tube}/purge")
         await prometheus.until(KEDA, {"": 0})

@@ -175,7 +175,9 @@ def test_a_job_waits_a_second_from_its_fourth_release_without_a_delay(
     for number in range(1, 6):
         clocks.at(1_000 * number)
         set_clock(clocks, 0)
-        moved = drive.one(ReleaseJob(1, drive.one(ReserveJob(1)).reservation.token, delay_ms=delay_ms))
+        moved = drive.one(
+            ReleaseJob(1, drive.one(ReserveJob(1)).reservation.token, delay_ms=delay_ms)
+        )
         waits_ms.append(moved.ready_in_ms)
     assert waits_ms == [0, 0, 0, 1_000, 1_000]
     assert (seen(drive, 1).state, ids(taken(drive))) == ("delayed", [2])

@@ -141,7 +141,7 @@ class OrderRules:
         }
         for event in entry.events:
             id = dict(event.more).get("job", 0)
-            if event.what == "configured":
+            if (event.kind, event.what) == ("tube", "configured"):
                 command = settings.pop(0)
                 assert isinstance(command, SetTube)
                 self.settings, self.starts = command, self.starts if command.rate else []
