@@ -1460,7 +1460,8 @@ func (o DeleteJob) Request() (Request, *JobDeleted) {
 // immediately or later.
 //
 // The attempt counts as failed only if there is an `error`. Then the job is given up if too many have
-// failed. From its fourth release without a delay or an error on, the job is delayed for a second.
+// failed. From its fourth release without a delay or an error on, the job is delayed for a second. It
+// then also loses its place, unless its group is ordered.
 type ReleaseJob struct {
 	Job int64 `json:"-"`
 	// optional; see [Request]

@@ -1408,7 +1408,7 @@ export type JobDeleted = {
   tube: string;
   state: "deleted";
 };
-/** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. Then the job is given up if too many have failed. From its fourth release without a delay or an error on, the job is delayed for a second. */
+/** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. Then the job is given up if too many have failed. From its fourth release without a delay or an error on, the job is delayed for a second. It then also loses its place, unless its group is ordered. */
 export type ReleaseJobBody = {
   /** fencing token of the grant */
   token: number;

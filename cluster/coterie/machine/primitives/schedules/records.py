@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar, Final
 
+from msgspec.structs import replace
+
 from coterie.api.failures import LastError
 from coterie.api.schedules import JobTemplate, LastRun, SlotRequest, Timing
 from coterie.machine.kernel.primitive import Layout, Record
@@ -90,6 +92,12 @@ class Schedule:
     def error_bytes(self) -> int:
         """Memory of the texts of its last error."""
         return error_bytes(self.last_error)
+
+    @property
+    def next_job(self) -> JobTemplate:
+        """The job that a run gets now, with the name of the schedule as the default of its body and name."""
+        job = replace(self.job, name=self.job.name or self.name)
+        return replace(job, body=self.name.encode(), is_text=True) if job.body is None else job
 
     @property
     def needs_slot(self) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from msgspec.structs import asdict, replace
+from msgspec.structs import asdict
 
 from coterie.api.failures import LastError
 from coterie.api.jobs import DuplicateKey, PutJob
@@ -78,11 +78,9 @@ class Runs:
 
     def _put(self, schedule: Schedule, slot_ms: int) -> ScheduleRan:
         """Put the job of a slot. If it is refused, the run has failed, unless another job only has its key."""
-        core, name, job = self._core, schedule.name, schedule.job
+        core, name = self._core, schedule.name
         core.budget.spend(15)
-        if job.body is None:
-            job = replace(job, body=name.encode(), is_text=True)
-        command = PutJob(**asdict(replace(job, name=job.name or name)), at_ms=slot_ms)
+        command = PutJob(**asdict(schedule.next_job), at_ms=slot_ms)
         put = self._jobs.put_for(schedule.principal, command, name)
         if not isinstance(put, Refusal):
             schedule.fired += 1
