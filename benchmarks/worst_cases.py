@@ -440,6 +440,15 @@ def a_pause_ends_for_all_workers(s: State) -> None:
     s.send(repeat(jobs.RetryJobs("t", ids=tuple(range(1, total))[-limits.JOB_IDS_MAX :])), "by id")
 
 
+@case(jobs.DeleteJobs)
+def deletes_of_kept_jobs_in_groups(s: State) -> None:
+    puts = s.build(map(_job, s.range(2_000)))
+    reserved = s.build(jobs.ReserveJob(one.job) for one in puts)
+    held = tuple((one.reservation.job, one.reservation.token) for one in reserved)
+    most = limits.JOBS_PER_DELETE_MAX
+    s.send(jobs.DeleteJobs("t", held[at : at + most]) for at in range(0, len(held), most))
+
+
 @case(
     jobs.PutJob,
     jobs.ReserveJob,

@@ -315,6 +315,15 @@ _JOBS: Final = (
         "delete the job when it is done", "POST /v1/jobs/<job>/delete", {"token": "<last>"}
     ),
     ExampleRequest(
+        "put another job", "POST /v1/tubes/mail/jobs", {"body": "welcome bob"}, 201, {"next": "job"}
+    ),
+    ExampleRequest("reserve it", "POST /v1/jobs/<next>/reserve", {}, keep={"its": "token"}),
+    ExampleRequest(
+        "delete several jobs, one of which is gone",
+        "POST /v1/tubes/mail/jobs/delete",
+        {"jobs": [{"job": "<next>", "token": "<its>"}, {"job": "<job>", "token": "<last>"}]},
+    ),
+    ExampleRequest(
         "put a job with a delay",
         "POST /v1/tubes/mail/jobs",
         {"body": "remind ann@example.com", "delay": "1h"},

@@ -257,6 +257,7 @@ def test_numbers_are_unique_and_stay() -> None:
         "PauseTube": 91,
         "ReturnJob": 92,
         "KeepTubes": 93,
+        "DeleteJobs": 97,
         "PutTasks": 120,
         "RemoveTask": 121,
         "RemovePool": 122,

@@ -1456,6 +1456,22 @@ func (o DeleteJob) Request() (Request, *JobDeleted) {
 	return Request{Method: "POST", Path: "/v1/jobs/{job}/delete", Operation: "deleteJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(JobDeleted)
 }
 
+// DeleteJobs is the operation POST /v1/tubes/{tube}/jobs/delete. Delete reserved jobs of a tube after
+// processing them.
+//
+// A job that is refused does not affect the others. To store a result, delete its job alone.
+type DeleteJobs struct {
+	Tube string `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string    `json:"-"`
+	Jobs           []HeldJob `json:"jobs"`
+}
+
+// Request implements [Operation].
+func (o DeleteJobs) Request() (Request, *JobsDeleted) {
+	return Request{Method: "POST", Path: "/v1/tubes/{tube}/jobs/delete", Operation: "deleteJobs", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"tube", o.Tube}), new(JobsDeleted)
+}
+
 // ReleaseJob is the operation POST /v1/jobs/{job}/release. Return a reserved job to its tube, ready
 // immediately or later.
 //
@@ -3033,6 +3049,14 @@ type GrantedLock struct {
 	Mode string `json:"mode"`
 }
 
+// HeldJob is a schema of the API. A job and the token of its reservation.
+type HeldJob struct {
+	// id of the job
+	Job int64 `json:"job"`
+	// fencing token of the grant
+	Token int64 `json:"token"`
+}
+
 // HeldLock is a schema of the API. One of several locks to release.
 type HeldLock struct {
 	// 1..200 bytes of UTF-8 without control characters
@@ -3266,6 +3290,12 @@ type JobView struct {
 	Suspect  bool   `json:"suspect"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
+}
+
+// JobsDeleted is a schema of the API. The number of `deleted` jobs, and those that were `refused`.
+type JobsDeleted struct {
+	Deleted int64        `json:"deleted"`
+	Refused []RefusedJob `json:"refused"`
 }
 
 // JobsRetried is a schema of the API. `retried` jobs are ready again. If some are `left`, repeat the
@@ -3748,6 +3778,14 @@ func (o RateRule) MarshalJSON() ([]byte, error) {
 		plain
 		Per duration `json:"per,omitzero"`
 	}{plain(o), duration(o.Per)})
+}
+
+// RefusedJob is a schema of the API. A job that was not deleted. `code` is `stale_token`,
+// `not_reserved` or `job_not_found`.
+type RefusedJob struct {
+	// id of the job
+	Job  int64  `json:"job"`
+	Code string `json:"code"`
 }
 
 // RefusedTask is a schema of the API. A task that was refused. `current_token` is that of its newest

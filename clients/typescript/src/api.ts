@@ -1408,6 +1408,28 @@ export type JobDeleted = {
   tube: string;
   state: "deleted";
 };
+/** Delete up to 100 reserved jobs of the tube after processing them. A job that is refused does not affect the others. To store a result, delete its job alone. */
+export type DeleteJobsBody = {
+  jobs: Array<HeldJob>;
+};
+/** A job and the token of its reservation. */
+export type HeldJob = {
+  /** id of the job */
+  job: number;
+  /** fencing token of the grant */
+  token: number;
+};
+/** The number of `deleted` jobs, and those that were `refused`. */
+export type JobsDeleted = {
+  deleted: number;
+  refused: Array<RefusedJob>;
+};
+/** A job that was not deleted. `code` is `stale_token`, `not_reserved` or `job_not_found`. */
+export type RefusedJob = {
+  /** id of the job */
+  job: number;
+  code: string;
+};
 /** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. Then the job is given up if too many have failed. From its fourth release without a delay or an error on, the job is delayed for a second. It then also loses its place, unless its group is ordered. */
 export type ReleaseJobBody = {
   /** fencing token of the grant */
@@ -2840,6 +2862,12 @@ export type DeleteJobCommand = {
   /** as a payload, or null */
   result?: unknown;
 };
+/** Delete reserved jobs of a tube after processing them. */
+export type DeleteJobsCommand = {
+  call: "deleteJobs";
+  tube: string;
+  jobs: Array<HeldJob>;
+};
 /** Return a reserved job to its tube, ready immediately or later. */
 export type ReleaseJobCommand = {
   call: "releaseJob";
@@ -3060,7 +3088,7 @@ export type DeleteTokenCommand = {
   pause_schedules?: boolean;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
-export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | RotateAdmissionKeyCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | FailJobCommand | TouchJobCommand | CancelJobCommand | CancelJobByKeyCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | SetScheduleCommand | DeleteScheduleCommand | RunScheduleCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | RotateAdmissionKeyCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | DeleteJobsCommand | ReleaseJobCommand | FailJobCommand | TouchJobCommand | CancelJobCommand | CancelJobByKeyCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | SetScheduleCommand | DeleteScheduleCommand | RunScheduleCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
 export type BadRequestProblem = ProblemDocument & BadRequestReason & {
   code?: "bad_request";
 };
@@ -4130,6 +4158,15 @@ export interface Operations {
     }) & DeleteJobBody;
     response: JobDeleted;
   };
+  /** Delete reserved jobs of a tube after processing them. */
+  deleteJobs: {
+    call: "POST /v1/tubes/{tube}/jobs/delete";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+    } & DeleteJobsBody;
+    response: JobsDeleted;
+  };
   /** Return a reserved job to its tube, ready immediately or later. */
   releaseJob: {
     call: "POST /v1/jobs/{job}/release";
@@ -4800,6 +4837,7 @@ export const routes = {
   reserveFromTubes: {"call": "POST /v1/reserve", "body": true},
   reserveJob: {"call": "POST /v1/jobs/{job}/reserve", "body": true},
   deleteJob: {"call": "POST /v1/jobs/{job}/delete", "body": true, "urgent": true},
+  deleteJobs: {"call": "POST /v1/tubes/{tube}/jobs/delete", "body": true, "urgent": true},
   releaseJob: {"call": "POST /v1/jobs/{job}/release", "body": true, "urgent": true},
   failJob: {"call": "POST /v1/jobs/{job}/fail", "body": true, "urgent": true},
   touchJob: {"call": "POST /v1/jobs/{job}/touch", "body": true, "renews": true, "urgent": true},

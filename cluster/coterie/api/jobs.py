@@ -108,6 +108,7 @@ JobIds = Annotated[
     tuple[JobId, ...],
     Meta(max_length=limits.JOB_IDS_MAX, description="ids of the jobs; default: all jobs"),
 ]
+_JOBS_PER_DELETE = Meta(min_length=1, max_length=limits.JOBS_PER_DELETE_MAX)
 JobName = Annotated[
     Name, Meta(description="what the job does, such as a function; lists show it and filter by it")
 ]
@@ -290,6 +291,19 @@ class DeleteJob(Command, frozen=True, tag=83):
     token: Token | None = None
     result: JobResult | None = None
     is_text: bool | None = None
+
+
+class DeleteJobs(Command, frozen=True, tag=97):
+    """Delete reserved jobs of a tube after processing them.
+
+    Attributes:
+        jobs: ids, each with the token of its reservation.
+    """
+
+    is_urgent: ClassVar[bool] = True
+
+    tube: Name
+    jobs: Annotated[tuple[tuple[JobId, Token], ...], _JOBS_PER_DELETE]
 
 
 class ReleaseJob(Command, frozen=True, tag=84):
@@ -569,6 +583,22 @@ class DeleteJobBody(Body, frozen=True):
     result: OptionalPayload = None
 
 
+class HeldJob(Body, frozen=True):
+    """A job and the token of its reservation."""
+
+    job: JobId
+    token: Token
+
+
+class DeleteJobsBody(Body, frozen=True):
+    """Delete up to 100 reserved jobs of the tube after processing them.
+
+    A job that is refused does not affect the others. To store a result, delete its job alone.
+    """
+
+    jobs: Annotated[list[HeldJob], _JOBS_PER_DELETE]
+
+
 class ReserveJobsBody(Body, frozen=True, kw_only=True):
     """Reserve up to `limit` jobs, waiting at most `wait` for the first one.
 
@@ -730,6 +760,24 @@ class JobDeleted(Outcome, frozen=True, tag=85):
 
     job: JobId
     tube: str
+
+
+class RefusedJob(Value, frozen=True):
+    """A job that was not deleted. `code` is `stale_token`, `not_reserved` or `job_not_found`."""
+
+    job: JobId
+    code: str
+
+
+class JobsDeleted(Outcome, frozen=True, tag=98):
+    """The number of `deleted` jobs, and those that were `refused`."""
+
+    deleted: int
+    refused: tuple[RefusedJob, ...]
+
+    @property
+    def changed_nothing(self) -> bool:
+        return not self.deleted
 
 
 class Cancelled(Outcome, frozen=True, tag=86):
@@ -1234,6 +1282,7 @@ OPERATIONS = (
         body=DeleteJobBody,
         body_bytes_max=limits.JOB_RESULT_BYTES_MAX * JSON_PER_BYTE_MAX + 4096,
     ),
+    write("POST /v1/tubes/{tube}/jobs/delete", DeleteJobs, JobsDeleted, body=DeleteJobsBody),
     write("POST /v1/jobs/{job}/release", ReleaseJob, JobMoved, *_HELD, body=ReleaseJobBody),
     write("POST /v1/jobs/{job}/fail", FailJob, JobMoved, *_HELD, body=FailJobBody),
     write("POST /v1/jobs/{job}/touch", TouchJob, Touched, *_HELD, Revoked),

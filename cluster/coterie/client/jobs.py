@@ -658,7 +658,7 @@ class AsyncJob(Attempt):
         elif self._deletes is None:
             await self._end_with(operations.delete_job)
         else:
-            await self._end(partial(self._deletes.delete, self.id))
+            await self._end(partial(self._deletes.delete, self.tube, self.id))
 
     async def release(
         self,

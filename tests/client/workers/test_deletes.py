@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from coterie.api.access import SetRole
-from coterie.api.batch import Batch
-from coterie.api.jobs import DeleteJob, ReleaseJob, ReserveJobs
+from coterie.api.jobs import DeleteJobs, ReleaseJob, ReserveJobs
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
 from coterie.client.rpc.requests import Request, Response
 from coterie.errors import CoterieError, Timeout
+from coterie.gateway.channel import messages
 from coterie.testing.served_node import ServedNode
 from tests.client.adapter import either_client
 from tests.client.network import InterceptedClient, Proxy
@@ -40,7 +40,7 @@ class SlowDeletes(InterceptedClient):
         self.error: CoterieError | None = None
 
     async def call(self, request: Request, **options: Any) -> Response:
-        if request.path.endswith("/delete") or "deleteJob" in str(request.body):
+        if request.path.endswith("/delete"):
             self.waiting += 1
             await self.may_delete.wait()
             if self.error is not None:
@@ -50,8 +50,7 @@ class SlowDeletes(InterceptedClient):
 
 def deletes_of(served: ServedNode) -> list[int]:
     """Return the number of jobs in each request that deletes some."""
-    requests = [each.commands if type(each) is Batch else [each] for each in served.node.taken]
-    return [len(commands) for commands in requests if type(commands[0]) is DeleteJob]
+    return [len(each.jobs) for each in served.node.taken if type(each) is DeleteJobs]
 
 
 async def job_count(client: AsyncClient) -> int:
@@ -61,12 +60,11 @@ async def job_count(client: AsyncClient) -> int:
 
 
 @pytest.mark.parametrize(
-    ("ttr", "count", "deletes"), [("1m", 1, [1]), ("1m", 130, [100, 30]), ("9s", 2, [1, 1])]
+    ("ttr", "count", "deletes"), [("1m", 1, [1]), ("1m", 130, [100, 30]), ("9s", 2, [2])]
 )
 async def test_jobs_that_finish_together_share_a_request(
     served: ServedNode, client: AsyncClient, ttr: str, count: int, deletes: list[int]
 ) -> None:
-    """Unless their reservations are short, because a node prefers single deletes."""
     await client.tube("t").put_many(["x"] * count, ttr=ttr)
 
     async def handle(_: AsyncJob) -> None:
@@ -76,6 +74,34 @@ async def test_jobs_that_finish_together_share_a_request(
     await worker.run()
     assert deletes_of(served) == deletes
     assert await job_count(client) == 0
+
+
+@pytest.mark.parametrize(("kind", "concurrency"), [("asyncio", 3), ("sync", 1)])
+async def test_the_next_reserve_is_in_the_message_of_the_deletes(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, kind: str, concurrency: int
+) -> None:
+    """So the node puts them into one log entry."""
+    parse, received = messages.parse, []
+
+    def spy(*arguments: Any) -> Any:
+        items = parse(*arguments)
+        received.append(sorted(item.call for item in items))
+        return items
+
+    async def handle(_: AsyncJob) -> None:
+        pass
+
+    monkeypatch.setattr(messages, "parse", spy)
+    async with either_client(kind, served.endpoint) as client:
+        await client.tube("t").put_many(["x"] * 2 * concurrency)
+        worker = client.worker(
+            "t", handle=handle if kind == "asyncio" else id, concurrency=concurrency
+        )
+        running = asyncio.ensure_future(worker.run())
+        await until(lambda: len(deletes_of(served)) == 2)
+    await running
+    expected = [["deleteJobs", "reserveFromTubes"]] * 2
+    assert [calls for calls in received if "deleteJobs" in calls] == expected
 
 
 @pytest.mark.parametrize("concurrency", [1, 3])
@@ -139,7 +165,7 @@ async def test_a_slow_thread_does_not_delay_the_delete_of_a_fast_job(served: Ser
     assert deletes_of(served) == [1, 1]
 
 
-async def test_each_job_of_a_batch_has_its_own_outcome(
+async def test_each_job_of_a_request_has_its_own_outcome(
     served: ServedNode, client: AsyncClient
 ) -> None:
     """An operator has released one job, and the worker has not noticed it."""
@@ -158,7 +184,7 @@ async def test_each_job_of_a_batch_has_its_own_outcome(
     assert [job.body for job in await client.tube("t").reserve(limit=3)] == ["taken"]
 
 
-async def test_a_batch_is_repeated_with_its_key(served: ServedNode, client: AsyncClient) -> None:
+async def test_a_request_is_repeated_with_its_key(served: ServedNode, client: AsyncClient) -> None:
     """With another key, the jobs would not be found, and count as lost."""
     await client.tube("t").put_many(["a", "b"])
     lost: list[AsyncJob] = []
@@ -173,7 +199,7 @@ async def test_a_batch_is_repeated_with_its_key(served: ServedNode, client: Asyn
     assert (deletes_of(served), lost) == ([2, 2], [])
 
 
-async def test_a_batch_with_an_unknown_outcome_finishes_no_job(
+async def test_a_request_with_an_unknown_outcome_finishes_no_job(
     served: ServedNode, client: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Its jobs are not deleted again with other keys."""
@@ -193,7 +219,7 @@ async def test_a_batch_with_an_unknown_outcome_finishes_no_job(
 async def test_a_missing_right_for_one_job_does_not_affect_the_others(
     make_api: MakeApi,  # noqa: F811 - the fixture
 ) -> None:
-    """The node refuses the whole batch."""
+    """Each tube has its own request."""
     api, root = await test_access.guarded(make_api)
     await test_access.client(root, "ann", "use jobs")
     for tube in ("lost", "t"):

@@ -100,6 +100,7 @@ FIELDS = {
         "ReserveJobs": "@tubes $session limit wait_ms hold_ms worker is_front",
         "ReserveJob": "@job $session is_front",
         "DeleteJob": "@job token result is_text",
+        "DeleteJobs": "@tube jobs",
         "ReleaseJob": "@job token priority delay_ms error at_ms counts_downtime traceback",
         "FailJob": "@job token priority error traceback !force",
         "TouchJob": "@job token",

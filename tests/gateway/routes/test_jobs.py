@@ -55,6 +55,34 @@ async def test_a_body_can_be_any_json_value(any_api: Api, body: Any) -> None:
     assert taken["body"] == body
 
 
+async def test_each_job_of_a_delete_has_its_own_outcome(any_api: Api) -> None:
+    """A job of another tube is not found, because the right for that tube was not checked."""
+    done, stale, released, kept = [await reserved(any_api, keep=keep) for keep in (0, 0, 0, "1h")]
+    await act(any_api, released[0], "release", token=released[1], delay="1h")
+    await put(any_api, tube="sms")
+    [other] = await reserve(any_api, "sms")
+    held = [(stale[0], done[1]), done, released, (other["job"], other["token"]), kept, done]
+    jobs = [{"job": job, "token": token} for job, token in held]
+    got = await any_api.post("/v1/tubes/mail/jobs/delete", {"jobs": jobs})
+    assert got.body == {
+        "deleted": 2,
+        "refused": [
+            {"job": stale[0], "code": "stale_token"},
+            {"job": released[0], "code": "not_reserved"},
+            {"job": other["job"], "code": "job_not_found"},
+            {"job": done[0], "code": "job_not_found"},
+        ],
+    }
+    states = [await state(any_api, job) for job in (stale[0], released[0], other["job"], kept[0])]
+    assert states == ["reserved", "delayed", "reserved", "done"]
+
+
+@pytest.mark.parametrize("jobs", [[], [{"job": 1}], [{"job": 1, "token": 1}] * 101])
+async def test_a_delete_needs_1_to_100_jobs_with_tokens(api: Api, jobs: list[Any]) -> None:
+    got = await api.post("/v1/tubes/mail/jobs/delete", {"jobs": jobs})
+    assert (got.status, got.body["field"][:4]) == (400, "jobs")
+
+
 async def test_put_reserve_and_delete_a_job(any_api: Api) -> None:
     """The Location header has the path of the job."""
     got = await any_api.post("/v1/tubes/mail/jobs", {"body": "hello", "priority": 7, "ttr": "5s"})

@@ -16,6 +16,7 @@ from coterie.api.jobs import (
     CancelKey,
     Cancelled,
     DeleteJob,
+    DeleteJobs,
     DuplicateKey,
     FailJob,
     JobDeleted,
@@ -24,6 +25,7 @@ from coterie.api.jobs import (
     JobNotFound,
     JobPut,
     JobReserved,
+    JobsDeleted,
     JobsRetried,
     JobView,
     KeepTubes,
@@ -34,6 +36,7 @@ from coterie.api.jobs import (
     PauseTube,
     PurgeTube,
     PutJob,
+    RefusedJob,
     ReleaseJob,
     Reservation,
     Reserved,
@@ -751,6 +754,8 @@ class JobModel(JobTables):
             return self.keep(command)
         if isinstance(command, (ReserveJob, KickJob)):
             return self.one(command, freed)
+        if isinstance(command, DeleteJobs):
+            return self.delete_many(command, freed)
         assert isinstance(command, (DeleteJob, ReleaseJob, FailJob, TouchJob, ReturnJob))
         return self.held(command, freed)
 
@@ -887,6 +892,17 @@ class JobModel(JobTables):
             self.retry(job)
             freed.append(job.tube)
         return JobKicked(job.id, job.tube, not was_ready)
+
+    def delete_many(self, command: DeleteJobs, freed: list[str]) -> Outcome:
+        """Delete one job after the other, as if the other tubes did not exist."""
+        refused = []
+        for id, token in command.jobs:
+            job = self.job(id)
+            is_known = job is not None and job.tube == command.tube
+            outcome = self.held(DeleteJob(id, token), freed) if is_known else JobNotFound(id)
+            if not isinstance(outcome, JobDeleted):
+                refused.append(RefusedJob(id, outcome.code))
+        return JobsDeleted(len(command.jobs) - len(refused), tuple(refused))
 
     def held(
         self, command: DeleteJob | ReleaseJob | FailJob | TouchJob | ReturnJob, freed: list[str]

@@ -21,6 +21,7 @@ from coterie.api.jobs import (
     CancelKey,
     Cancelled,
     DeleteJob,
+    DeleteJobs,
     FailJob,
     JobDeleted,
     JobPut,
@@ -132,6 +133,9 @@ class Walk:
                 return replace(command, is_front=rng.random() < 0.2)
             case ReleaseJob() if command.at_ms is None and rng.random() < 0.5:
                 return replace(command, delay_ms=None, counts_downtime=False)
+            case DeleteJob() if rng.random() < 0.4:
+                held = rng.choices(self.held[-6:], k=rng.randrange(1, 5))
+                return DeleteJobs(rng.choice(TUBES), tuple(held))
             case DeleteJob():
                 return replace(command, result=rng.choice((None, b"ok")), is_text=True)
             case FailJob() if rng.random() < 0.5:

@@ -148,6 +148,13 @@ reserve_jobs = Operation(
 reserve_from_tubes = Operation("reserveFromTubes", "POST /v1/reserve", responses.Reserved, "write")
 reserve_job = Operation("reserveJob", "POST /v1/jobs/{job}/reserve", Result, "write")
 delete_job = Operation("deleteJob", "POST /v1/jobs/{job}/delete", Result, "write", is_urgent=True)
+delete_jobs = Operation(
+    "deleteJobs",
+    "POST /v1/tubes/{tube}/jobs/delete",
+    responses.JobsDeleted,
+    "write",
+    is_urgent=True,
+)
 release_job = Operation(
     "releaseJob", "POST /v1/jobs/{job}/release", responses.JobMoved, "write", is_urgent=True
 )

@@ -610,6 +610,20 @@ class Reserved(Result, frozen=True, kw_only=True):
     jobs: list[Reservation]
 
 
+class RefusedJob(Result, frozen=True, kw_only=True):
+    """A job that was not deleted. `code` is `stale_token`, `not_reserved` or `job_not_found`."""
+
+    job: int
+    code: str
+
+
+class JobsDeleted(Result, frozen=True, kw_only=True):
+    """The number of `deleted` jobs, and those that were `refused`."""
+
+    deleted: int
+    refused: list[RefusedJob]
+
+
 class JobMoved(Result, frozen=True, kw_only=True):
     """The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`."""
 

@@ -12,6 +12,8 @@ from coterie.api.jobs import (
     CancelKey,
     DeleteJob,
     DeleteJobBody,
+    DeleteJobs,
+    DeleteJobsBody,
     FailJob,
     FailJobBody,
     FirstJob,
@@ -130,6 +132,12 @@ def delete(request: ParsedRequest) -> DeleteJob:
         raise bad_request("result", "requires the token of the reservation")
     result, is_text = to_bytes(body.result, "result", limits.JOB_RESULT_BYTES_MAX)
     return DeleteJob(job, body.token, result, is_text)
+
+
+def delete_many(request: ParsedRequest) -> DeleteJobs:
+    """Return the command that deletes several jobs."""
+    body: DeleteJobsBody = request.body
+    return DeleteJobs(name_in(request, "tube"), tuple([(one.job, one.token) for one in body.jobs]))
 
 
 def reserve(request: ParsedRequest) -> ReserveJobs:
@@ -286,6 +294,7 @@ ROUTES = routes(
         "DELETE /v1/jobs/{job}": cancel,
         "DELETE /v1/tubes/{tube}/jobs": cancel_key,
         "POST /v1/jobs/{job}/delete": delete,
+        "POST /v1/tubes/{tube}/jobs/delete": delete_many,
         "PUT /v1/tubes/{tube}": set_tube,
     },
     more={"GET /v1/jobs/{job}": {"pending": unfinished}},

@@ -6,6 +6,7 @@ The checker tracks jobs and reservations by the outcomes, and compares them with
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
@@ -18,12 +19,14 @@ from coterie.api.jobs import (
     CancelKey,
     Cancelled,
     DeleteJob,
+    DeleteJobs,
     DuplicateKey,
     FailJob,
     JobDeleted,
     JobKicked,
     JobMoved,
     JobPut,
+    JobsDeleted,
     JobsRetried,
     JobState,
     KeepTubes,
@@ -129,9 +132,9 @@ class OrderRules:
         """Follow the events of an entry."""
         settings = [one.command for one in entry.fresh if isinstance(one.outcome, TubeSet)]
         commands = {
-            (type(one.outcome), one.outcome.job): one.command
-            for one in entry.fresh
-            if isinstance(one.outcome, JobPut | JobDeleted)
+            (type(outcome), outcome.job): command
+            for command, outcome in _single_outcomes(entry)
+            if isinstance(outcome, JobPut | JobDeleted)
         }
         by_id = {
             grant.token
@@ -256,7 +259,7 @@ class JobChecker(Checker):
                 failed := self._live.get(dict(event.more).get("job", 0))
             ):
                 failed.key = None
-        for _, command, outcome in entry.fresh:
+        for command, outcome in _single_outcomes(entry):
             self._inspect(entry, command, outcome)
             for _ in range(_retried_by(outcome)):
                 self._live[retried.pop(0)].due_ms = 0
@@ -657,6 +660,18 @@ def _put(client: Client, put: list[int]) -> Part:
         del put[:-5]
 
 
+def _single_outcomes(entry: Entry) -> Iterator[tuple[Command | None, Outcome]]:
+    """Yield the new outcomes of an entry with their commands. A delete of several jobs counts as single ones."""
+    for _, command, outcome in entry.fresh:
+        if isinstance(command, DeleteJobs) and isinstance(outcome, JobsDeleted):
+            refused = {one.job for one in outcome.refused}
+            for job, token in command.jobs:
+                if job not in refused:
+                    yield DeleteJob(job, token), JobDeleted(job, command.tube)
+        else:
+            yield command, outcome
+
+
 def _work(client: Client, session: Session | None) -> Part:
     """Reserve jobs, work on them, perhaps for too long, and finish or forget them."""
     rng = client.rng
@@ -671,6 +686,12 @@ def _work(client: Client, session: Session | None) -> Part:
     if session is not None:
         session.note(outcome)
     if not isinstance(outcome, Reserved):
+        return
+    if outcome.jobs and rng.random() < 0.15:
+        yield Pause(rng.choice((1, 80 * MS, 1_200 * MS)))
+        # Jobs of other tubes are refused, and their reservations expire.
+        held = tuple((one.job, one.token) for one in outcome.jobs)
+        yield from client.call(DeleteJobs(outcome.jobs[0].tube, held))
         return
     for one in outcome.jobs:
         yield Pause(1 + int(rng.expovariate(1 / (80 * MS))))

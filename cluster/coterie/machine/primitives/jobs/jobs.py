@@ -42,6 +42,7 @@ from coterie.api.jobs import (
     CancelKey,
     Cancelled,
     DeleteJob,
+    DeleteJobs,
     DuplicateKey,
     FailJob,
     FinishedState,
@@ -51,6 +52,7 @@ from coterie.api.jobs import (
     JobNotFound,
     JobPut,
     JobReserved,
+    JobsDeleted,
     JobsRetried,
     KeepTubes,
     KickJob,
@@ -60,6 +62,7 @@ from coterie.api.jobs import (
     PauseTube,
     PurgeTube,
     PutJob,
+    RefusedJob,
     ReleaseJob,
     Reserved,
     ReserveJob,
@@ -134,6 +137,7 @@ class Jobs(WallTimePrimitive):
             ReserveJobs: self.reserve,
             ReserveJob: self.reserve_one,
             DeleteJob: self.delete,
+            DeleteJobs: self.delete_many,
             ReleaseJob: self.release,
             FailJob: self.fail,
             TouchJob: self.touch,
@@ -295,6 +299,18 @@ class Jobs(WallTimePrimitive):
             state: FinishedState = "cancelled" if command.token is None else "done"
             self.store.finished.keep(job, state, command.result, command.is_text)
         return JobDeleted(job.id, job.tube.name)
+
+    def delete_many(self, command: DeleteJobs, request_id: RequestId) -> JobsDeleted:
+        """Delete each job that is reserved under its token, and list the others."""
+        self._core.budget.spend(ACTION * len(command.jobs))
+        jobs, refused = self.store.jobs, []
+        for id, token in command.jobs:
+            # The client's right was checked only for this tube.
+            if id not in jobs or jobs[id].tube.name != command.tube:
+                refused.append(RefusedJob(id, JobNotFound.code))
+            elif isinstance(outcome := self.delete(DeleteJob(id, token), request_id), Refusal):
+                refused.append(RefusedJob(id, outcome.code))
+        return JobsDeleted(len(command.jobs) - len(refused), tuple(refused))
 
     def release(self, command: ReleaseJob, _: RequestId) -> JobMoved | Refusal:
         """Return a reserved job to its tube."""
