@@ -104,7 +104,9 @@ export class Client implements AsyncDisposable {
   /** Without those of runners and elections, which close their own. */
   readonly #sessions = new Set<SessionState>();
   /** Ends calls of the application, while releases can still be sent. */
-  readonly #closed = new AbortController();
+  readonly #closed = new Scope();
+  /** Calls end only when the close has stopped waiting for handlers, which may have to clean up. */
+  readonly #callsEnded = new Scope();
   #closing?: Promise<void>;
   #session?: Promise<Session>;
   #isOutageReported = false;
@@ -144,14 +146,14 @@ export class Client implements AsyncDisposable {
   /** Open a session, and renew it until it is closed. */
   async session(options: SessionOptions = {}): Promise<Session> {
     checkOptions("session", options);
-    using scope = new Scope(options.signal, this.#closed.signal);
-    const state = await SessionState.open(this.#connection, { ...options, signal: scope.signal });
+    using scope = new Scope(options.signal, this.#closed);
+    const state = await SessionState.open(this.#connection, { ...options, signal: scope });
     this.#sessions.add(state);
     onAbort(state.closed, () => this.#sessions.delete(state));
     // A session whose lease has ended closes itself when its grants are released.
     onAbort(
       state.closed,
-      onAbort(this.#closed.signal, () => state.lease.end(this.#closed.signal.reason)),
+      onAbort(this.#closed, () => state.lease.ended.abort(this.#closed.reason)),
     );
     return new Session(state);
   }
@@ -325,8 +327,10 @@ export class Client implements AsyncDisposable {
   async #close(): Promise<void> {
     const stopped = [...this.#services].map((service) => service.close());
     this.#closed.abort(new ClosedError("the client is closed"));
+    const endCalls = () => this.#callsEnded.abort(this.#closed.reason);
+    if (stopped.length === 0) endCalls();
     const released = [...this.#sessions].map(({ closed }) => sleep(CLEAN_UP_MS, closed));
-    await Promise.all([...stopped, ...released]);
+    await Promise.all([Promise.all(stopped).then(endCalls), ...released]);
     for (const { id } of this.#sessions)
       this.#connection.report(
         `session ${id} is left to expire`,
@@ -369,14 +373,13 @@ export class Client implements AsyncDisposable {
 
   async #send<Body>(encoded: Operation<Body>, options: CallOptions): Promise<Body> {
     checkOptions("call", options);
-    using scope = new Scope(options.signal, this.#closed.signal);
+    using scope = new Scope(options.signal, this.#callsEnded);
     const { timeoutMs, idempotencyKey, token } = options;
-    return (await this.#connection.call(encoded, { timeoutMs, idempotencyKey, token, signal: scope.signal }))
-      .body;
+    return (await this.#connection.call(encoded, { timeoutMs, idempotencyKey, token, signal: scope })).body;
   }
 
   #start(subject: string, options: ServiceOptions, run: (loop: ServiceLoop) => Promise<void>): Service {
-    this.#closed.signal.throwIfAborted();
+    this.#closed.throwIfAborted();
     const service = new ServiceLoop(this.#connection, subject, options, run);
     this.#services.add(service);
     void service.released.then(() => this.#services.delete(service));
@@ -389,11 +392,11 @@ export class Client implements AsyncDisposable {
     acquire: (session: Session, options: Options) => Promise<T>,
   ): Promise<T> {
     const until = deadlineOf(options);
-    using scope = new Scope(options.signal, this.#closed.signal);
+    using scope = new Scope(options.signal, this.#closed);
     for (let isFirst = true; ; isFirst = false) {
-      scope.signal.throwIfAborted();
+      scope.throwIfAborted();
       try {
-        const session = await abortable(this.#ownSession(), scope.signal);
+        const session = await abortable(this.#ownSession(), scope);
         this.#isOutageReported = false;
         return await acquire(session, { ...options, waitMs: until - now() });
       } catch (error) {

@@ -1,8 +1,8 @@
 import { isProblem, LostError, messageOf } from "./errors.js";
 import type { Operation } from "./operations.js";
 import type { Connection, Result } from "./rpc/connection.js";
-import { onAbort, Scope, sleep, Wakeup } from "./signals.js";
-import { now } from "./time.js";
+import { onAbort, Scope } from "./signals.js";
+import { after, now } from "./time.js";
 
 /** Timers do not count the time in which the machine sleeps, so the clock is read this often. */
 const CLOCK_CHECK_MS = 250;
@@ -45,10 +45,13 @@ export function usableMs(ttlMs: number, marginMaxMs = Infinity): number {
  * a later time, so no other client can hold the same yet. A loss is final.
  */
 export class Lease {
+  /** Aborted when it is lost or has ended. */
+  readonly ended: Scope;
   readonly #connection: Connection;
   readonly #options: LeaseOptions;
-  readonly #scope: Scope;
-  readonly #wakeup = new Wakeup();
+  #cancelTimer?: () => void;
+  #isRenewing = false;
+  #isRenewalDue = false;
   #intervalMs = 0;
   #renewAt = 0;
   #deadline = 0;
@@ -58,55 +61,60 @@ export class Lease {
   constructor(connection: Connection, options: LeaseOptions) {
     this.#connection = connection;
     this.#options = options;
-    this.#scope = new Scope(connection.closed);
+    this.ended = new Scope(connection.closed);
     this.#extend(options.ttlMs, options.sentAt);
-    onAbort(this.signal, () => this.#scope[Symbol.dispose]());
-    void this.#keepRenewing();
-    void this.#watchClock();
-  }
-
-  get signal(): AbortSignal {
-    return this.#scope.signal;
+    this.#setTimer();
+    onAbort(this.ended, () => {
+      this.#cancelTimer?.();
+      this.ended[Symbol.dispose]();
+    });
   }
 
   /** Read the clock, because the timer is late after a pause of the process. */
   isHeld(): boolean {
-    if (!this.signal.aborted && now() >= this.#deadline) this.end(this.#expiry());
-    return !this.signal.aborted;
+    if (!this.ended.aborted && now() >= this.#deadline) this.ended.abort(this.#expiry());
+    return !this.ended.aborted;
   }
 
+  /** Renew it without delay; if a renewal is in progress, after that one. */
   renewNow(): void {
-    this.#wakeup.wake();
+    this.#isRenewalDue = true;
+    queueMicrotask(() => this.#check());
   }
 
   lose(why: string, cause?: unknown): void {
-    this.end(new LostError(`${this.#options.subject} was lost: ${why}`, { cause }));
+    this.ended.abortWith(() => new LostError(`${this.#options.subject} was lost: ${why}`, { cause }));
   }
 
-  end(reason: unknown): void {
-    this.#scope.abort(reason);
+  /** End the lease or renew it, if the time for that has come. */
+  #check(): void {
+    if (!this.isHeld()) return;
+    if (!this.#isRenewing && (this.#isRenewalDue || now() >= this.#renewAt)) void this.#renew();
+    this.#setTimer();
   }
 
-  async #watchClock(): Promise<void> {
-    while (this.isHeld()) await sleep(Math.min(this.#deadline - now(), CLOCK_CHECK_MS), this.signal);
+  #setTimer(): void {
+    const dueAt = this.#isRenewing ? this.#deadline : Math.min(this.#renewAt, this.#deadline);
+    this.#cancelTimer?.();
+    this.#cancelTimer = after(Math.min(dueAt - now(), CLOCK_CHECK_MS), () => this.#check());
   }
 
-  async #keepRenewing(): Promise<void> {
-    for (;;) {
-      await this.#wakeup.sleep(this.#renewAt - now(), this.signal);
-      if (!this.isHeld()) return;
-      try {
-        // A node that hangs must leave time for the others, but slow responses must not be dropped.
-        const attemptMs = Math.max(this.#intervalMs, 2 * this.#responseMs);
-        const options = { signal: this.signal, attemptMs, timeoutMs: Infinity };
-        this.#renewed(await this.#connection.send(this.#options.renewal(), options));
-      } catch (error) {
-        this.#lastError = error;
-        this.#renewAt = now() + this.#intervalMs / 2;
-        if (hasEnded(error)) this.lose(messageOf(error), error);
-        else this.#options.onError?.(error);
-      }
+  async #renew(): Promise<void> {
+    this.#isRenewing = true;
+    this.#isRenewalDue = false;
+    try {
+      // A node that hangs must leave time for the others, but slow responses must not be dropped.
+      const attemptMs = Math.max(this.#intervalMs, 2 * this.#responseMs);
+      const options = { signal: this.ended, attemptMs, timeoutMs: Infinity };
+      this.#renewed(await this.#connection.send(this.#options.renewal(), options));
+    } catch (error) {
+      this.#lastError = error;
+      this.#renewAt = now() + this.#intervalMs / 2;
+      if (hasEnded(error)) this.lose(messageOf(error), error);
+      else this.#options.onError?.(error);
     }
+    this.#isRenewing = false;
+    this.#check();
   }
 
   #renewed({ body, sentAt }: Result<Renewed>): void {
@@ -144,47 +152,44 @@ export function hasEnded(error: unknown): boolean {
 
 /** One use of a fencing token. It ends with its lease, or earlier. */
 export class Hold {
-  readonly #lost = new AbortController();
-  readonly #lease: Pick<Lease, "isHeld" | "signal">;
+  /** Aborted when it is no longer held. */
+  readonly ended = new Scope();
+  readonly #lease: Pick<Lease, "isHeld" | "ended">;
   #unsubscribe?: () => void;
 
   constructor(
-    lease: Pick<Lease, "isHeld" | "signal">,
+    lease: Pick<Lease, "isHeld" | "ended">,
     readonly subject: string,
     /** One for each ticket, or the only one; none while the hold waits. */
     public tokens: number[] = [],
   ) {
     this.#lease = lease;
-    this.#unsubscribe = onAbort(lease.signal, () =>
-      this.lose(messageOf(lease.signal.reason), lease.signal.reason),
+    this.#unsubscribe = onAbort(lease.ended, () =>
+      this.lose(messageOf(lease.ended.reason), lease.ended.reason),
     );
-  }
-
-  get signal(): AbortSignal {
-    return this.#lost.signal;
   }
 
   /** Return whether it is still held, by the clock. */
   isHeld(): boolean {
-    return this.#lease.isHeld() && !this.signal.aborted;
+    return this.#lease.isHeld() && !this.ended.aborted;
   }
 
   lose(why: string, cause?: unknown): void {
     this.#unsubscribe?.();
-    this.#lost.abort(new LostError(`${this.subject} is no longer held: ${why}`, { cause }));
+    this.ended.abortWith(() => new LostError(`${this.subject} is no longer held: ${why}`, { cause }));
   }
 
   /** Return the object for the application. */
   expose<Members extends object>(members: Members): Held & Members {
-    const token = () => {
-      if (!this.isHeld()) throw this.signal.reason;
-      return this.tokens[0]!;
-    };
+    const hold = this;
     return {
       ...members,
-      signal: this.signal,
+      get signal() {
+        return hold.ended.signal;
+      },
       get token() {
-        return token();
+        if (!hold.isHeld()) throw hold.ended.reason;
+        return hold.tokens[0]!;
       },
     };
   }

@@ -5,7 +5,7 @@ import { type Operation, operation } from "./operations.js";
 import type { Connection } from "./rpc/connection.js";
 import type { Push } from "./rpc/transport.js";
 import { RELEASES_MAX } from "./rpc/window.js";
-import { onAbort, sleep } from "./signals.js";
+import { onAbort, Scope, type Signal, sleep } from "./signals.js";
 import { now, toDuration } from "./time.js";
 
 const TOKEN_PAUSE_MS = 500;
@@ -30,13 +30,16 @@ export class SessionState {
   readonly #revoked = new Set<number>();
   /** Work depends on these, so they keep a lost session open. */
   readonly #used = new Set<Hold>();
-  readonly #closed = new AbortController();
+  readonly #closed = new Scope();
   /** The number of releases in progress or queued, and the starts of the queued ones. */
   #releases = 0;
   readonly #queued: (() => void)[] = [];
   #closing?: Promise<unknown>;
 
-  static async open(connection: Connection, options: SessionOptions): Promise<SessionState> {
+  static async open(
+    connection: Connection,
+    options: Omit<SessionOptions, "signal"> & { signal?: Signal },
+  ): Promise<SessionState> {
     const { ttlMs = 10_000, name = connection.platform.processName, signal } = options;
     const opening = operation("openSession", { ttl: toDuration(ttlMs), name });
     for (const until = now() + connection.timeoutMs; ;) {
@@ -67,12 +70,12 @@ export class SessionState {
       onPush: (push) => this.#onPush(push),
       onMove: () => this.lease.renewNow(),
     });
-    onAbort(this.lease.signal, () => this.#closeIfUnused());
+    onAbort(this.lease.ended, () => this.#closeIfUnused());
   }
 
   /** Aborted when the session is being closed. The cluster then releases everything. */
-  get closed(): AbortSignal {
-    return this.#closed.signal;
+  get closed(): Scope {
+    return this.#closed;
   }
 
   /** The numbers that each renewal has to name. */
@@ -160,7 +163,7 @@ export class SessionState {
 
   close(): Promise<unknown> {
     const reason = new ClosedError(`session ${this.id} is closed`);
-    this.lease.end(reason);
+    this.lease.ended.abort(reason);
     this.#closed.abort(reason);
     this.connection.nodes.subscribers.delete(this.id);
     const close = operation("closeSession", { id: this.id, session: this.secret });
@@ -172,7 +175,7 @@ export class SessionState {
 
   /** The cluster may still have a lost session, and other clients wait for its grants. */
   #closeIfUnused(): void {
-    if (this.lease.signal.aborted && this.#used.size === 0) void this.close();
+    if (this.lease.ended.aborted && this.#used.size === 0) void this.close();
   }
 
   #onPush({ name, data }: Push): void {

@@ -139,7 +139,7 @@ export class Session implements AsyncDisposable {
   /** Aborted with a `LostError` or a `ClosedError` when the session has ended. */
   get signal(): AbortSignal {
     this.#state.lease.isHeld();
-    return this.#state.lease.signal;
+    return this.#state.lease.ended.signal;
   }
 
   /** Acquire a lock. Callers in one session exclude each other too, so it is not reentrant. */
@@ -198,26 +198,26 @@ export class Session implements AsyncDisposable {
       throw new RangeError(`session ${this.id} has already issued ${subject}; release it first`);
     this.#issued.add(subject);
     const onRemoved = () => this.#issued.delete(subject);
-    using scope = new Scope(options.signal, this.signal);
+    using scope = new Scope(options.signal, this.#state.lease.ended);
     const slot = state.connection.slots.take();
     const idempotencyKey = slot.nextKey();
     let issued: Promise<unknown> | undefined;
     let wasSent = false;
     try {
       const onSent = () => (wasSent = true);
-      const { body } = await state.connection.send(issue, { idempotencyKey, signal: scope.signal, onSent });
+      const { body } = await state.connection.send(issue, { idempotencyKey, signal: scope, onSent });
       const hold = state.track(subject, -body.token);
       hold.tokens = [body.token];
       return this.#expose({ hold, send: () => remove(-body.token).finally(onRemoved) }, {});
     } catch (error) {
-      const own = ownError(error, scope.signal);
+      const own = ownError(error, scope);
       state.onError(own);
       if (wasSent && !isDefinite(own)) {
         // After a response, a late copy cannot issue the ticket again.
         issued = state.connection.persist(issue, { idempotencyKey, signal: state.closed });
         void state.cleanUp(subject, issued.then(() => remove()).finally(onRemoved));
       } else onRemoved();
-      scope.signal.throwIfAborted();
+      scope.throwIfAborted();
       throw error;
     } finally {
       void Promise.allSettled([issued]).then(() => slot[Symbol.dispose]());
@@ -243,10 +243,10 @@ export class Session implements AsyncDisposable {
     const until = deadlineOf(options);
     if (++this.#starts % STARTS_PER_TURN === 0) this.#turn = this.#turn.then(() => sleep(0));
     await this.#turn;
-    using scope = new Scope(options.signal, this.signal);
+    using scope = new Scope(options.signal, this.#state.lease.ended);
     for (;;) {
-      scope.signal.throwIfAborted();
-      const acquired = await this.#acquireHold(kind, until, scope.signal);
+      scope.throwIfAborted();
+      const acquired = await this.#acquireHold(kind, until, scope);
       if (acquired) return acquired;
     }
   }
@@ -255,7 +255,7 @@ export class Session implements AsyncDisposable {
   async #acquireHold<Granted extends Tokens>(
     kind: Kind<Granted>,
     until: number,
-    signal: AbortSignal,
+    signal: Scope,
   ): Promise<(Acquired & { granted: Granted }) | undefined> {
     const state = this.#state;
     const name = { session: this.secret, hold: ++this.#lastNumber };
@@ -266,7 +266,7 @@ export class Session implements AsyncDisposable {
         : state.release(release, name.hold);
     const hold = state.track(kind.subject, name.hold);
     const isCapped = until - now() > WAIT_MAX_MS;
-    using scope = new Scope(signal, hold.signal);
+    using scope = new Scope(signal, hold.ended);
     let [mayExist, hasWaited] = [false, false];
     let failure: { error: unknown } | undefined;
     try {
@@ -280,7 +280,7 @@ export class Session implements AsyncDisposable {
         const poll = { ...kind.acquire({ ...name, ...times }), waitMs: pollMs };
         const options = {
           timeoutMs: timeoutMs + Math.max(0, waitMs - pollMs),
-          signal: scope.signal,
+          signal: scope,
           onSent: () => (mayExist = true),
         };
         // A burst passes a window, with polls that return at once. Only those that really wait continue outside of it.
@@ -301,7 +301,7 @@ export class Session implements AsyncDisposable {
         hasWaited = true;
       } while (now() < until);
     } catch (error) {
-      const own = ownError(error, scope.signal);
+      const own = ownError(error, scope);
       state.onError(own);
       if (isRefusal(own)) mayExist = isProblem(own, "revoked");
       else if (isDefinite(own)) mayExist = hasWaited;
@@ -328,7 +328,7 @@ export class Session implements AsyncDisposable {
     const releaseOnce = async (afterMs: number) => {
       const unconfirmed = `${hold.subject}: no response to the release with afterMs; it may be free earlier`;
       let failure: unknown = afterMs && new UnavailableError(unconfirmed, { definite: false });
-      let loss: unknown = hold.isHeld() ? undefined : hold.signal.reason;
+      let loss: unknown = hold.isHeld() ? undefined : hold.ended.reason;
       const lose = (why: string, cause?: unknown) =>
         (loss ??= new LostError(`${hold.subject} was lost before its release: ${why}`, { cause }));
       this.#state.drop(hold);

@@ -65,7 +65,7 @@ export class Cursor {
 }
 
 /** Return the header `authorization`, also after an outage of the source of the token. */
-async function authorizationOf(connection: Connection, signal: AbortSignal): Promise<string | undefined> {
+async function authorizationOf(connection: Connection, signal: Scope): Promise<string | undefined> {
   for (;;) {
     try {
       return await abortable(connection.authorization(), signal);
@@ -95,17 +95,17 @@ export async function* watch(
       [values].flat().map((value) => `${name}=${encodeURIComponent(value)}`),
     );
     const { call } = rawOperation(`GET /v1/watch?${query.join("&")}`);
-    const authorization = await authorizationOf(connection, scope.signal);
+    const authorization = await authorizationOf(connection, scope);
     const link = nodes.link(authorization);
     const buffer: (WatchEvent | Resync)[] = [];
     const wakeup = new Wakeup();
-    using stream = new Scope(scope.signal);
+    using stream = new Scope(scope);
     const silent = () => nodes.fail(link, new Error(`${link.endpoint} does not respond`));
     let cancelTimer = after(SILENCE_MS, silent);
     let refusal: unknown;
 
     const onPush = (push: Push) => {
-      if (stream.signal.aborted) return;
+      if (stream.aborted) return;
       cancelTimer();
       cancelTimer = after(SILENCE_MS, silent);
       if (push.name === "open") connection.onTokenAccepted();
@@ -117,7 +117,7 @@ export async function* watch(
       wakeup.wake();
     };
     void link
-      .send({ call, authorization, onPush }, stream.signal)
+      .send({ call, authorization, onPush }, stream)
       .then(throwIfError)
       .catch((error: unknown) => {
         const isForGood = error instanceof ProblemError ? !isTemporary(error) : isClientFailure(error);
@@ -125,23 +125,23 @@ export async function* watch(
       })
       .finally(() => {
         cancelTimer();
-        if (!stream.signal.aborted && !refusal) nodes.leave(link);
+        if (!stream.aborted && !refusal) nodes.leave(link);
         stream.abort();
       });
 
     try {
-      while (buffer.length > 0 || !stream.signal.aborted) {
+      while (buffer.length > 0 || !stream.aborted) {
         for (const event of buffer.splice(0)) {
-          scope.signal.throwIfAborted();
+          scope.throwIfAborted();
           yield event;
         }
-        await wakeup.sleep(Infinity, stream.signal);
+        await wakeup.sleep(Infinity, stream);
       }
     } finally {
       stream.abort();
     }
-    if (connection.awaitsToken(refusal)) await sleep(TOKEN_PAUSE_MS, scope.signal);
+    if (connection.awaitsToken(refusal)) await sleep(TOKEN_PAUSE_MS, scope);
     else if (refusal) throw refusal;
-    else await connection.pause(failures, scope.signal);
+    else await connection.pause(failures, scope);
   }
 }

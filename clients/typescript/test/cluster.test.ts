@@ -441,3 +441,57 @@ for (const hangs of [true, false]) {
     assert.equal((await other.call("getLock", { name })).holders.length, hangs ? 1 : 0);
   });
 }
+
+test("a handler can put a job during the close", async () => {
+  await using client = new Client(patient);
+  await using other = new Client(patient);
+  await client.put("cleans-up", "a");
+  await new Promise<void>((onStarted) =>
+    client.worker("cleans-up", async (job) => {
+      onStarted();
+      await lost(job);
+      await client.put("cleaned-up", "a");
+    }),
+  );
+  await client.close();
+  assert.equal((await other.call("getTube", { tube: "cleaned-up" })).ready, 1);
+  await assert.rejects(client.put("cleaned-up", "b"), ClosedError);
+});
+
+test("the deletes of one moment and the next reserve are one message", async (t) => {
+  const errors: string[] = [];
+  await using client = new Client({ ...patient, onError: ({ message }) => errors.push(message) });
+  await client.putMany("moment-a", Array(130).fill("fast"));
+  await client.putMany("moment-b", ["fast", "slow", "taken"]);
+  await client.put("moment-b", "kept", { keepMs: 60_000 });
+  const send = t.mock.method(WebSocket.prototype, "send");
+  const messages = () => send.mock.calls.map(({ arguments: [text] }) => JSON.parse(String(text)));
+  const jobs: Job[] = [];
+  let finish!: () => void;
+  const moment = new Promise<void>((resolve) => (finish = resolve));
+  const worker = client.worker(
+    ["moment-a", "moment-b"],
+    async (job) => {
+      jobs.push(job);
+      await (job.body === "slow" ? lost(job) : moment);
+      return "result";
+    },
+    { concurrency: 134 },
+  );
+  await until(async () => jobs.length === 134);
+  const { id, token } = jobs.find(({ body }) => body === "taken")!;
+  await client.call("releaseJob", { job: id, token, delay: "1h" });
+  finish();
+  await until(async () => errors.length > 0);
+  await worker.stop({ graceMs: 0 });
+  type Item = [number, string, { jobs?: unknown[]; limit?: number }];
+  const first: Item[] = messages().find((items: Item[]) => items.some(([, call]) => call === "deleteJobs"));
+  assert.deepEqual(first.map(([, call, { jobs, limit }]) => `${call} ${jobs?.length ?? limit ?? 1}`).sort(), [
+    "deleteJob 1",
+    "deleteJobs 100",
+    "deleteJobs 2",
+    "deleteJobs 30",
+    "reserveFromTubes 100",
+  ]);
+  assert.match(errors.join(), new RegExp(`^cannot end job ${id} [^,]*not_reserved$`));
+});

@@ -40,6 +40,10 @@ export function createPlatform({ endpoints = location.origin, token, tls }: Conn
       return { status, header: (name) => headers.get(name) ?? undefined, text: textOf(body) };
     },
 
+    // Browsers have only timers for these, which are slow in a hidden tab. An early call costs only another message.
+    afterMicrotasks: (callback) => queueMicrotask(callback),
+    afterTurn: (callback) => queueMicrotask(callback),
+
     close() {},
   };
 }

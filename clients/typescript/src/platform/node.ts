@@ -2,6 +2,7 @@ import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import { hostname } from "node:os";
+import { setImmediate } from "node:timers";
 import { createSecureContext } from "node:tls";
 import { restoreEnvironment } from "./before-ws.js";
 import { WebSocket } from "ws";
@@ -83,6 +84,10 @@ export function createPlatform({
         });
         request.on("error", reject).end(body);
       }),
+
+    // Only a tick that a microtask has asked for comes after all other microtasks.
+    afterMicrotasks: (callback) => queueMicrotask(() => process.nextTick(callback)),
+    afterTurn: (callback) => setImmediate(callback),
 
     close() {
       closed.abort();

@@ -57,5 +57,9 @@ export interface Platform {
   ): Promise<{ socket?: Socket; clusterId?: string }>;
   /** Throws `RangeError` if the request can never be sent. */
   fetch(endpoint: string, request: HttpRequest, signal: AbortSignal): Promise<HttpResponse>;
+  /** Call a function when the current callback of the event loop and its microtasks have run. */
+  afterMicrotasks(callback: () => void): void;
+  /** Call a function when the other callbacks that are due in this turn of the event loop have run, too. */
+  afterTurn(callback: () => void): void;
   close(): void;
 }

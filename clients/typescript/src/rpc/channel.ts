@@ -1,6 +1,6 @@
 import { locally } from "../errors.js";
-import type { Socket } from "../platform/types.js";
-import { abortable } from "../signals.js";
+import type { Platform, Socket } from "../platform/types.js";
+import { abortable, type Scope } from "../signals.js";
 import type { Attempt, Push, Reply, Transport } from "./transport.js";
 
 /** A message may have 1,024 items and 1,152 KiB. A character takes up to three bytes. */
@@ -24,6 +24,7 @@ type Item = [
 
 /** The channel protocol: many operations at the same time on one WebSocket. */
 export class Channel implements Transport {
+  readonly #platform: Platform;
   readonly #socket: Socket;
   readonly #onBroken: (error: unknown) => void;
   readonly #pending = new Map<number, { resolve(reply: Reply): void; onPush?(push: Push): void }>();
@@ -31,7 +32,13 @@ export class Channel implements Transport {
   #outboxLength = 0;
   #lastId = 0;
 
-  constructor(socket: Socket, onPush: (push: Push) => void, onBroken: (error: unknown) => void) {
+  constructor(
+    platform: Platform,
+    socket: Socket,
+    onPush: (push: Push) => void,
+    onBroken: (error: unknown) => void,
+  ) {
+    this.#platform = platform;
     this.#socket = socket;
     this.#onBroken = onBroken;
     let cause: unknown;
@@ -59,7 +66,7 @@ export class Channel implements Transport {
 
   async send(
     { call, name, params, body, key, authorization, onSent, onPush }: Attempt,
-    signal: AbortSignal,
+    signal: Scope,
   ): Promise<Reply> {
     const id = ++this.#lastId;
     onSent?.();
@@ -80,11 +87,11 @@ export class Channel implements Transport {
     }
   }
 
-  /** Collect the items of one turn of the event loop in one message. */
+  /** Collect the items of one callback of the event loop in one message. */
   #write(item: string): void {
     if (this.#outbox.length === MESSAGE_ITEMS_MAX || this.#outboxLength + item.length > MESSAGE_LENGTH_MAX)
       this.#flush();
-    if (this.#outbox.push(item) === 1) queueMicrotask(() => this.#flush());
+    if (this.#outbox.push(item) === 1) this.#platform.afterMicrotasks(() => this.#flush());
     this.#outboxLength += item.length;
   }
 

@@ -13,7 +13,7 @@ import {
 } from "../errors.js";
 import type { Operation } from "../operations.js";
 import type { Platform } from "../platform/types.js";
-import { abortable, Scope, settled, sleep } from "../signals.js";
+import { abortable, Scope, settled, type Signal, sleep } from "../signals.js";
 import { after, backoffMs, now } from "../time.js";
 import type { Link } from "./link.js";
 import { Nodes } from "./nodes.js";
@@ -40,7 +40,8 @@ export interface CallOptions {
   token?: string;
 }
 
-export interface SendOptions extends CallOptions {
+export interface SendOptions extends Omit<CallOptions, "signal"> {
+  signal?: Signal;
   /** The time for the first attempt, in addition to the `wait` of the operation. */
   attemptMs?: number;
   /** Called for each attempt that may take effect. */
@@ -62,7 +63,7 @@ export interface Result<Body> {
 export class Connection {
   readonly nodes: Nodes;
   readonly slots = new Slots();
-  readonly #closed = new AbortController();
+  readonly #closed = new Scope();
   readonly #cleanUps = new Set<Promise<unknown>>();
   readonly #window = new Window(({ body }) => this.nodes.channelFor(body));
   /** Acquires have their own, so that they never wait for puts. */
@@ -86,8 +87,8 @@ export class Connection {
     this.nodes = new Nodes(platform, this.closed);
   }
 
-  get closed(): AbortSignal {
-    return this.#closed.signal;
+  get closed(): Scope {
+    return this.#closed;
   }
 
   /** Record that the cluster has accepted the client's token. */
@@ -129,7 +130,7 @@ export class Connection {
   /** Send a call of the application, after earlier ones if the window is full. */
   async call<Body>(
     operation: Operation<Body>,
-    options: SendOptions & { signal: AbortSignal },
+    options: SendOptions & { signal: Signal },
     window = this.#window,
   ): Promise<Result<Body>> {
     if (!operation.name || operation.urgent || operation.waitMs > 0) return this.send(operation, options);
@@ -184,8 +185,8 @@ export class Connection {
     using scope = new Scope(options.signal, this.closed).abortAfter(timeoutMs + waitMs, unavailable);
 
     for (let attempts = 1; ; attempts++) {
-      const authorization = await abortable(this.authorization(options.token), scope.signal);
-      scope.signal.throwIfAborted();
+      const authorization = await abortable(this.authorization(options.token), scope);
+      scope.throwIfAborted();
       if (key?.startsWith("~") && !isDefinite() && now() - sentAts[0]! > REPEAT_MAX_MS) throw unavailable();
       if (neededMs > 0 && isDefinite()) {
         if (now() + neededMs > deadline) throw unavailable();
@@ -200,7 +201,7 @@ export class Connection {
           { call, name, params, body, key, authorization },
           attemptMs,
           operation,
-          scope.signal,
+          scope,
           onSent,
         );
         throwIfError(reply);
@@ -213,7 +214,7 @@ export class Connection {
           firstSentAt: sentAts[0]!,
         };
       } catch (error) {
-        if (!reply) scope.signal.throwIfAborted();
+        if (!reply) scope.throwIfAborted();
         if (error instanceof RangeError || isClientFailure(error)) throw error;
         failure = error;
       }
@@ -235,7 +236,7 @@ export class Connection {
         servedAtRefusal = this.#served;
         // A repeat that still waits at the deadline would only add load, and make the outcome unknown.
         if (wasQueued && now() + PAUSE_MAX_MS + 2 * waitedMs > deadline) throw unavailable();
-        await this.pause(attempts * this.nodes.count, scope.signal, reply?.retryAfterS);
+        await this.pause(attempts * this.nodes.count, scope, reply?.retryAfterS);
         continue;
       }
       servedAtRefusal = -1; // The next node gets a pause and a repeat, too.
@@ -253,12 +254,12 @@ export class Connection {
       if (call.includes(" /v1/cluster/") && !isDefinite()) throw unavailable();
       // All nodes may be slow.
       if (failure instanceof AttemptTimeout) attemptMs *= 1.5;
-      await this.pause(attempts, scope.signal, reply?.retryAfterS);
+      await this.pause(attempts, scope, reply?.retryAfterS);
     }
   }
 
   /** Pause if this failure completes a round of all nodes. */
-  async pause(failures: number, signal: AbortSignal, retryAfterS = 0): Promise<void> {
+  async pause(failures: number, signal: Scope, retryAfterS = 0): Promise<void> {
     if (failures % this.nodes.count !== 0) return;
     const pauseMs = backoffMs(failures / this.nodes.count, PAUSE_FIRST_MS, PAUSE_MAX_MS);
     await sleep(Math.max(pauseMs, Math.min(retryAfterS * 1000, PAUSE_MAX_MS)), signal);
@@ -290,13 +291,13 @@ export class Connection {
         return await this.send(operation, { ...options, timeoutMs: Infinity, outcomeMs: OUTCOME_MS });
       } catch (error) {
         // The reason of the signal can be a temporary error too, and this loop would then never pause.
-        scope.signal.throwIfAborted();
+        scope.throwIfAborted();
         if (isDropped(error)) throw error;
         // Other clients wait for a write, so it is repeated even with a fixed token.
         const insists = isProblem(error, "access_token_invalid") && !operation.call.startsWith("GET ");
         if (!isTemporary(error) && !this.awaitsToken(error) && !insists) throw error;
       }
-      await sleep(backoffMs(failures, PAUSE_FIRST_MS, PAUSE_MAX_MS), scope.signal);
+      await sleep(backoffMs(failures, PAUSE_FIRST_MS, PAUSE_MAX_MS), scope);
     }
   }
 
@@ -336,7 +337,7 @@ export class Connection {
   async #tokenInTime(token: Promise<string | undefined>): Promise<string | undefined> {
     const late = () => new Error("the function for the token does not return");
     using scope = new Scope(this.closed).abortAfter(this.timeoutMs + PAUSE_MAX_MS, late);
-    return await abortable(Promise.resolve(token), scope.signal);
+    return await abortable(Promise.resolve(token), scope);
   }
 
   async #attempt(
@@ -344,7 +345,7 @@ export class Connection {
     attempt: Attempt,
     attemptMs: number,
     { waitMs, renews }: Operation,
-    signal: AbortSignal,
+    signal: Scope,
     onSent: () => void,
   ): Promise<Reply> {
     // A node whose log advances is only busy, and gets more time; for a renewal, only once.

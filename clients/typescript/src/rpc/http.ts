@@ -1,4 +1,5 @@
 import type { Platform } from "../platform/types.js";
+import type { Scope } from "../signals.js";
 import type { KnownCluster } from "./cluster.js";
 import type { Attempt, Push, Reply, Transport } from "./transport.js";
 
@@ -14,10 +15,7 @@ export class Http implements Transport {
     this.#cluster = cluster;
   }
 
-  async send(
-    { call, body, key, authorization, onSent, onPush }: Attempt,
-    signal: AbortSignal,
-  ): Promise<Reply> {
+  async send({ call, body, key, authorization, onSent, onPush }: Attempt, { signal }: Scope): Promise<Reply> {
     const [method = "", path = ""] = call.split(" ");
     const headers = {
       ...this.#cluster.headers(),

@@ -29,7 +29,7 @@ export interface LinkOptions {
 /** Start handshakes until one has ended; return its result, and abort the others. */
 async function firstHandshake<Result>(
   connect: (signal: AbortSignal) => Promise<Result>,
-  closed: AbortSignal,
+  closed: Scope,
 ): Promise<Result> {
   const controllers: AbortController[] = [];
   const handshakes: Promise<Result>[] = [];
@@ -48,7 +48,7 @@ async function firstHandshake<Result>(
 
 /** The connection to one node: a channel, or HTTP if the channel is refused. */
 export class Link {
-  readonly #closed = new AbortController();
+  readonly #closed = new Scope();
   readonly #http: Http;
   readonly #transport: Promise<Transport>;
   #hasChannel = false;
@@ -64,16 +64,16 @@ export class Link {
     this.#http = new Http(platform, endpoint, cluster);
     const headers = { ...cluster.headers(), ...(authorization && { authorization }) };
     const connect = (signal: AbortSignal) => platform.connect(endpoint, headers, signal);
-    const connected = mayUseBalancer ? firstHandshake(connect, this.closed) : connect(this.closed);
+    const connected = mayUseBalancer ? firstHandshake(connect, this.closed) : connect(this.closed.signal);
     // Over HTTP, a node of another cluster refuses each operation.
     this.#transport = connected.then(({ socket, clusterId }) =>
-      cluster.accepts(clusterId) && socket ? new Channel(socket, onPush, onBroken) : this.#http,
+      cluster.accepts(clusterId) && socket ? new Channel(platform, socket, onPush, onBroken) : this.#http,
     );
     this.#transport.then((transport) => (this.#hasChannel = transport !== this.#http), onBroken);
   }
 
-  get closed(): AbortSignal {
-    return this.#closed.signal;
+  get closed(): Scope {
+    return this.#closed;
   }
 
   /** Return whether this body would be sent on a channel immediately. */
@@ -92,25 +92,22 @@ export class Link {
   }
 
   /** Return the response, or throw if there is none. */
-  async send(attempt: Attempt, signal: AbortSignal): Promise<Reply> {
+  async send(attempt: Attempt, signal: Scope): Promise<Reply> {
     using scope = new Scope(signal, this.closed);
     const length = attempt.body?.length ?? 0;
     const load = attempt.onPush ? LOAD_OF_WATCH : 1 + Math.floor(length / BODY_LENGTH_PER_LOAD);
     this.#load += load;
     try {
-      const transport = await abortable(this.#transport, scope.signal);
-      scope.signal.throwIfAborted();
-      const reply = await (mayCloseChannel(attempt.body) ? this.#http : transport).send(
-        attempt,
-        scope.signal,
-      );
+      const transport = await abortable(this.#transport, scope);
+      scope.throwIfAborted();
+      const reply = await (mayCloseChannel(attempt.body) ? this.#http : transport).send(attempt, scope);
       if (this.#hasChannel && reply.index && reply.index > this.#index) {
         this.#index = reply.index;
         this.#advancedAt = now();
       }
       return reply;
     } catch (error) {
-      throw scope.signal.aborted ? scope.signal.reason : error;
+      throw scope.aborted ? scope.reason : error;
     } finally {
       this.#load -= load;
       if (this.#retired) this.retire();

@@ -1,5 +1,5 @@
 import type { Platform } from "../platform/types.js";
-import { onAbort } from "../signals.js";
+import { onAbort, type Scope } from "../signals.js";
 import { now } from "../time.js";
 import { KnownCluster } from "./cluster.js";
 import { Link } from "./link.js";
@@ -19,7 +19,7 @@ export class Nodes {
   /** By the id of their session. */
   readonly subscribers = new Map<string, Subscriber>();
   readonly #platform: Platform;
-  readonly #closed: AbortSignal;
+  readonly #closed: Scope;
   readonly #cluster = new KnownCluster();
   readonly #links = new Set<Link>();
   #compared?: Promise<void>;
@@ -29,7 +29,7 @@ export class Nodes {
   #index = 0;
   #busyMovesRegainedAt = -Infinity;
 
-  constructor(platform: Platform, closed: AbortSignal) {
+  constructor(platform: Platform, closed: Scope) {
     this.#platform = platform;
     this.#closed = closed;
     onAbort(closed, () => this.#links.forEach((link) => link.close(closed.reason)));
@@ -41,7 +41,7 @@ export class Nodes {
 
   /** Before the first attempt, check that all endpoints belong to one cluster, and choose one that responds. */
   ready(): Promise<void> {
-    return (this.#compared ??= this.#cluster.compare(this.#platform, this.#closed).then(
+    return (this.#compared ??= this.#cluster.compare(this.#platform, this.#closed.signal).then(
       (index) => void (this.#index = index),
       (error: unknown) => {
         this.#compared = undefined;

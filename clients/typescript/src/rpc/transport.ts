@@ -1,4 +1,5 @@
 import type { Operation } from "../operations.js";
+import type { Scope } from "../signals.js";
 
 /** A message that a node sends by itself: news about a session, or an event of a watch. */
 export interface Push {
@@ -29,5 +30,5 @@ export interface Reply {
 /** Sends operations to one node, without retries and timeouts. */
 export interface Transport {
   /** Return the response, or throw if there is none. Aborting `signal` cancels the operation. */
-  send(attempt: Attempt, signal: AbortSignal): Promise<Reply>;
+  send(attempt: Attempt, signal: Scope): Promise<Reply>;
 }

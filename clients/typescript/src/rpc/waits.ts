@@ -16,7 +16,7 @@ export interface Wait<Body> {
   operation(wait: string | undefined): Operation<Body>;
   /** When the wait is over. */
   until: number;
-  signal: AbortSignal;
+  signal: Scope;
   /**
    * Receives the outcome of a poll that was cancelled, or has failed but may have been granted. It must release
    * the grant.
@@ -35,7 +35,7 @@ export async function poll<Body>(connection: Connection, wait: Wait<Body>): Prom
   const onSent = () => (firstSentAt ??= now());
 
   /** Return the outcome without waiting again. If the poll has none yet, this decides it for all its copies. */
-  const findOutcome = async (signal?: AbortSignal): Promise<Result<Body>> => {
+  const findOutcome = async (signal?: Scope): Promise<Result<Body>> => {
     for (;;) {
       try {
         return await connection.persist(wait.operation(undefined), { idempotencyKey, signal });
@@ -45,9 +45,9 @@ export async function poll<Body>(connection: Connection, wait: Wait<Body>): Prom
       // The poll has an outcome, or is still in the queue. In that case, cancelling the repeat removes it.
       using repeat = new Scope(signal).abortAfter(2 * LATE_MS);
       try {
-        return await connection.persist(operation, { idempotencyKey, signal: repeat.signal });
+        return await connection.persist(operation, { idempotencyKey, signal: repeat });
       } catch (error) {
-        if (error !== repeat.signal.reason || signal?.aborted) throw error;
+        if (error !== repeat.reason || signal?.aborted) throw error;
       }
     }
   };
@@ -57,14 +57,14 @@ export async function poll<Body>(connection: Connection, wait: Wait<Body>): Prom
     using scope = new Scope(wait.signal).abortAfter(leftMs > 0 ? leftMs + LATE_MS : Infinity);
     try {
       const timeoutMs = connection.timeoutMs + leftMs;
-      return await connection.send(operation, { idempotencyKey, timeoutMs, signal: scope.signal, onSent });
+      return await connection.send(operation, { idempotencyKey, timeoutMs, signal: scope, onSent });
     } catch (error) {
-      if (error !== scope.signal.reason || wait.signal.aborted) throw error;
+      if (error !== scope.reason || wait.signal.aborted) throw error;
     }
     const startedAt = onSent();
     const unavailable = () => new UnavailableError(`${operation.call} has no response`, { definite: false });
     using search = new Scope(wait.signal).abortAfter(connection.timeoutMs, unavailable);
-    return { ...(await findOutcome(search.signal)), firstSentAt: startedAt };
+    return { ...(await findOutcome(search)), firstSentAt: startedAt };
   } catch (error) {
     const own = ownError(error, wait.signal);
     const isKnown = isRefusal(own) || (own instanceof CoterieError && own.definite);

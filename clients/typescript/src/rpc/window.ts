@@ -1,6 +1,6 @@
 import { UnavailableError } from "../errors.js";
 import type { Operation } from "../operations.js";
-import { onAbort } from "../signals.js";
+import { onAbort, type Signal } from "../signals.js";
 import { after, now } from "../time.js";
 
 export const PLACES = 128;
@@ -49,7 +49,7 @@ export class Window {
    * Enter after all earlier calls. The timeout starts again whenever the cluster serves a call, so only an outage ends
    * a long queue.
    */
-  async enter(operation: Operation, timeoutMs: number, signal: AbortSignal): Promise<Place> {
+  async enter(operation: Operation, timeoutMs: number, signal: Signal): Promise<Place> {
     signal.throwIfAborted();
     const count = Math.min(1 + Math.floor((operation.body?.length ?? 0) / PLACE_LENGTH), COUNT_MAX);
     const place = { count, tube: operation.name === "putJob" ? operation.call : undefined, timeoutMs };

@@ -3,7 +3,7 @@ import { operation } from "../operations.js";
 import type { Connection } from "../rpc/connection.js";
 import { type SessionOptions, SessionState } from "../session-state.js";
 import { Session } from "../session.js";
-import { sleep } from "../signals.js";
+import { Scope, sleep } from "../signals.js";
 import { watch } from "../watch.js";
 import { type Handler, HANDOVER_DELAY, type ServiceLoop, type ServiceOptions } from "./service.js";
 
@@ -30,13 +30,14 @@ export async function elect(
   options: ElectionOptions,
 ): Promise<void> {
   const { ttlMs, name, value: note } = options;
-  const resigned = new AbortController();
-  await loop.repeat(async (signal) => {
-    const session = new Session(await SessionState.open(loop.connection, { ttlMs, name, signal }));
+  const resigned = new Scope();
+  await loop.repeat(async (scope) => {
+    const session = new Session(await SessionState.open(loop.connection, { ttlMs, name, signal: scope }));
     // The outcome of the handler reports a loss.
     await using _closing = { [Symbol.asyncDispose]: () => session.close() };
-    const grant = await session.lock(lockOf(group), { note, signal });
-    const lease = { signal: grant.signal, isHeld: () => !session.signal.aborted && !grant.signal.aborted };
+    const grant = await session.lock(lockOf(group), { note, signal: scope.signal });
+    const ended = new Scope(grant.signal);
+    const lease = { ended, isHeld: () => !session.signal.aborted && !ended.aborted };
     const hold = new Hold(lease, `the leadership of "${group}"`, [grant.token]);
     const ending = await loop.call(hold, lead, hold.expose({}), { stop: loop.stopping });
     if (ending.is === "running" && !lease.isHeld()) {
@@ -54,10 +55,11 @@ export async function elect(
         .persist(operation("releaseLock", release))
         .catch(() => sleep(Infinity, loop.connection.closed));
     }
-    if (ending.reason) throw hold.signal.reason;
+    if (ending.reason && ending.is === "thrown") loop.reportUncounted(hold, ending.error);
+    if (ending.reason) throw hold.ended.reason;
     if (ending.is === "thrown") loop.fail(ending.error);
     resigned.abort();
-  }, resigned.signal);
+  }, resigned);
 }
 
 /** Yield the current leader, and then each change. */

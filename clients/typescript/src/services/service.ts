@@ -21,7 +21,7 @@ export interface Service extends AsyncDisposable {
   /**
    * Start nothing new, and wait until the handlers in progress have returned. After `graceMs`, abort their signals, and
    * wait only 3 s more. The signal of a leader is aborted at once. A handler keeps its work until it returns, or the
-   * client is closed. Do not await this in a handler.
+   * client is closed. From now on, its errors are only logged, except for `PermanentError` and the time limit. Do not await this in a handler.
    */
   stop(options?: { graceMs?: number }): Promise<void>;
 }
@@ -50,9 +50,12 @@ export class ServiceLoop implements Service {
   readonly ended: Promise<void>;
   /** Resolved when it has released all its work, which can be later than `ended`. */
   readonly released: Promise<void>;
-  readonly #stopping = new AbortController();
-  readonly #interrupted = new AbortController();
-  readonly #handingOver = new AbortController();
+  /** Aborted when the program has stopped it, or has closed the client. */
+  readonly stopped = new Scope();
+  /** Aborted when it takes no new work: it was stopped, or has failed. */
+  readonly stopping = new Scope();
+  readonly #interrupted = new Scope();
+  readonly #handingOver = new Scope();
   /** The holds of the handlers in progress that are not blocked. */
   readonly #awaited = new Set<Hold>();
   readonly #graceTimers: (() => void)[] = [];
@@ -67,13 +70,13 @@ export class ServiceLoop implements Service {
     run: (loop: ServiceLoop) => Promise<void>,
   ) {
     this.#graceMs = graceMs;
-    const unsubscribe = signal && onAbort(signal, () => this.#beginStop(graceMs));
+    const unsubscribe = signal && onAbort(signal, () => this.#stop(graceMs));
     const overdue = new Promise<void>((resolve) => {
       const giveUp = () => {
         connection.report(`${subject} has ended`, new Error("its work is still in progress"));
         resolve();
       };
-      onAbort(this.#interrupted.signal, () => this.#graceTimers.push(after(CLEAN_UP_MS, giveUp)));
+      onAbort(this.#interrupted, () => this.#graceTimers.push(after(CLEAN_UP_MS, giveUp)));
     });
     this.released = run(this).catch((error: unknown) => this.fail(error));
     this.ended = Promise.race([this.released, overdue]).then(() => {
@@ -86,13 +89,9 @@ export class ServiceLoop implements Service {
     });
   }
 
-  get stopping(): AbortSignal {
-    return this.#stopping.signal;
-  }
-
   async stop(options: { graceMs?: number } = {}): Promise<void> {
     checkOptions("stop", options);
-    this.#beginStop(options.graceMs ?? this.#graceMs);
+    this.#stop(options.graceMs ?? this.#graceMs);
     await this.ended;
   }
 
@@ -102,7 +101,7 @@ export class ServiceLoop implements Service {
 
   /** Stop now, and wait a short time. Then begin to release the work of the handlers that still run. */
   async close(): Promise<void> {
-    this.#beginStop(0);
+    this.#stop(0);
     await settled(this.released, CLEAN_UP_MS);
     this.#handingOver.abort();
     void this.connection.cleanUp(`stop ${this.subject}`, this.released);
@@ -116,20 +115,20 @@ export class ServiceLoop implements Service {
   }
 
   /** Repeat a step until the service is stopped or `ended` is aborted. Pause after outages and losses. */
-  async repeat(step: (signal: AbortSignal) => Promise<void>, ended?: AbortSignal): Promise<void> {
+  async repeat(step: (signal: Scope) => Promise<void>, ended?: Scope): Promise<void> {
     using scope = new Scope(this.stopping, ended);
     let isReported = false;
-    while (!scope.signal.aborted) {
+    while (!scope.aborted) {
       try {
-        await step(scope.signal);
+        await step(scope);
         isReported = false;
       } catch (error) {
-        if (scope.signal.aborted) return;
+        if (scope.aborted) return;
         if (this.connection.awaitsToken(error)) isReported = true;
         else if (!isTemporary(error) && !(error instanceof LostError)) return this.fail(error);
         if (!isReported) this.connection.report(`${this.subject} will try again`, error);
         isReported = true;
-        await sleep(PAUSE_MS, scope.signal);
+        await sleep(PAUSE_MS, scope);
       }
     }
   }
@@ -142,7 +141,7 @@ export class ServiceLoop implements Service {
     hold: Hold,
     handler: Handler<T>,
     held: T,
-    { maxRunMs = Infinity, stop = this.#interrupted.signal } = {},
+    { maxRunMs = Infinity, stop = this.#interrupted } = {},
   ): Promise<Ending> {
     let reason: Reason | undefined;
     const firstReason = () => (reason ??= hold.isHeld() ? undefined : "loss");
@@ -155,10 +154,7 @@ export class ServiceLoop implements Service {
       try {
         return { is: "returned", result: await handler(held), reason: firstReason() };
       } catch (error) {
-        // Such an error does not count as a failure, so it would leave no trace.
-        if (firstReason() && reason !== "limit" && !isOrderly(error))
-          this.connection.report(`the handler of ${hold.subject} has failed after its interruption`, error);
-        return { is: "thrown", error, reason };
+        return { is: "thrown", error, reason: firstReason() };
       }
     };
     const cancels = [
@@ -170,7 +166,7 @@ export class ServiceLoop implements Service {
     ];
     this.#awaited.add(hold);
     const ending = await new Promise<Ending>((resolve) => {
-      cancels.push(onAbort(this.#handingOver.signal, () => resolve({ is: "running", reason })));
+      cancels.push(onAbort(this.#handingOver, () => resolve({ is: "running", reason })));
       void run().then(resolve);
     });
     for (const cancel of cancels) cancel();
@@ -186,6 +182,15 @@ export class ServiceLoop implements Service {
     return ending;
   }
 
+  /** Report an error of a handler that does not count as a failure, and so would leave no trace. */
+  reportUncounted(hold: Hold, error: unknown): void {
+    if (isOrderly(error)) return;
+    this.connection.report(
+      `the handler of ${hold.subject} has failed after a stop or a loss, which is not counted`,
+      error,
+    );
+  }
+
   #onBlocked(hold: Hold): void {
     this.fail(new Error(`${hold.subject} is blocked after maxRunMs; restart the process`), this.#graceMs);
     this.#stopAwaiting(hold);
@@ -197,16 +202,21 @@ export class ServiceLoop implements Service {
     if (this.#failure && this.#awaited.size === 0) this.#beginStop(0);
   }
 
+  #stop(graceMs: number): void {
+    this.stopped.abort();
+    this.#beginStop(graceMs);
+  }
+
   #beginStop(graceMs: number): void {
     if (this.#hasEnded) return;
-    this.#stopping.abort();
+    this.stopping.abort();
     if (graceMs <= 0) this.#interrupted.abort();
     else this.#graceTimers.push(after(graceMs, () => this.#interrupted.abort()));
   }
 }
 
 /** Return whether an error is expected from a handler whose signal was aborted. */
-function isOrderly(error: unknown): boolean {
+export function isOrderly(error: unknown): boolean {
   if (!isError(error)) return false;
   if ("suppressed" in error && "error" in error) return isOrderly(error.error) && isOrderly(error.suppressed);
   const types = [LostError, ClosedError, PostponeError];

@@ -4,9 +4,10 @@ import { type Held, Hold, intervalMs, Lease } from "../lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "../operations.js";
 import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
 import { poll } from "../rpc/waits.js";
-import { settled } from "../signals.js";
+import { type Scope, settled } from "../signals.js";
 import { now } from "../time.js";
 import { attemptError, type Attempts, type Outcome } from "./attempts.js";
+import { Deletes } from "./deletes.js";
 import { type Handler, HANDOVER_DELAY, type ServiceLoop } from "./service.js";
 
 const WAIT_MS = 10_000;
@@ -52,11 +53,14 @@ export async function work<Body>(
   const deleting = new Set<Reservation>();
   /** The requests that end attempts. In an outage, they outlast their slots. */
   const ends = new Set<Promise<unknown>>();
+  const deletes = new Deletes(connection);
   const { processName = "page" } = connection.platform;
   const worker = /:\d{4,}$/.test(processName) ? processName : processName + START;
 
-  async function reserve(signal: AbortSignal): Promise<void> {
-    // Each slot may have one delete in progress, which can share a log entry with the next reserve.
+  async function reserve(signal: Scope): Promise<void> {
+    // Short jobs end first, so that their deletes share a log entry with this reserve.
+    await deletes.endOfTurn();
+    // Each slot may have one delete in progress.
     const busy = running.size - Math.min(deleting.size, attempts.free(0));
     const limit = Math.min(attempts.free(busy), RESERVE_MAX);
     if (limit === 0) return attempts.ended.sleep(Infinity, signal);
@@ -92,8 +96,7 @@ export async function work<Body>(
     const { job: id, tube, token, name, key, attempt, failures, max_failures: maxFailures } = reservation;
     const subject = `job ${id} of "${tube}"`;
     const lease = await leaseOf(reservation, sentAt);
-    let end: Operation = operation("releaseJob", { job: id, token });
-    let detailed: Operation | undefined;
+    let outcome: Outcome = { is: "postponed" };
     if (lease) {
       const hold = new Hold(lease, subject, [token]);
       const job = hold.expose({
@@ -109,7 +112,7 @@ export async function work<Body>(
         failures,
         maxFailures,
       });
-      const outcome = await attempts.run(loop, hold, handler, job);
+      outcome = await attempts.run(loop, hold, handler, job);
       if (outcome.is === "done") {
         deleting.add(reservation);
         attempts.ended.wake();
@@ -118,10 +121,8 @@ export async function work<Body>(
           outcome.error instanceof PermanentError || (maxFailures > 0 && failures + 1 >= maxFailures);
         connection.report(`${subject} ${isLast ? "has failed" : "is retrying"}`, outcome.error);
       }
-      end = endOf(reservation, outcome);
-      detailed = detailedEndOf(reservation, outcome);
     }
-    const ended = finish(subject, end, detailed)
+    const ended = finish(subject, reservation, outcome)
       .catch((error: unknown) => connection.report(`cannot end ${subject}; it may run again`, error))
       .finally(() => {
         lease?.lose("the attempt has ended");
@@ -136,10 +137,10 @@ export async function work<Body>(
     { job, token, ttr_ms: ttlMs }: Reservation,
     sentAt: number,
   ): Promise<Lease | undefined> {
-    const renewal = operation("touchJob", { job, token });
+    const renewal = () => operation("touchJob", { job, token });
     if (now() - sentAt >= intervalMs(ttlMs)) {
       try {
-        const touched = await connection.send(renewal, { signal: loop.stopping });
+        const touched = await connection.send(renewal(), { signal: loop.stopping });
         [ttlMs, sentAt] = [touched.body.expires_in_ms, touched.sentAt];
       } catch (error) {
         if (!loop.stopping.aborted) connection.report(`job ${job} is skipped`, error);
@@ -151,13 +152,16 @@ export async function work<Body>(
       ttlMs,
       sentAt,
       marginMaxMs: MARGIN_MAX_MS,
-      renewal: () => renewal,
+      renewal,
     });
   }
 
-  /** Return the report of an outcome. The tube decides what follows from a failure. */
-  function endOf({ job, token }: Reservation, outcome: Outcome, traceback?: string): Operation {
-    if (outcome.is === "done") return operation("deleteJob", { job, token });
+  /** Return the report of a job that is not done. The tube decides what follows from a failure. */
+  function endOf(
+    { job, token }: Reservation,
+    outcome: Exclude<Outcome, { is: "done" }>,
+    traceback?: string,
+  ): Operation {
     if (outcome.is === "postponed") return operation("releaseJob", { job, token, delay: outcome.delay });
     if (outcome.is === "running") {
       const error = outcome.error && attemptError(outcome.error, worker);
@@ -188,14 +192,17 @@ export async function work<Body>(
   }
 
   /** End an attempt, if necessary without its details: finished work must not be repeated. */
-  async function finish(subject: string, end: Operation, detailed: Operation | undefined): Promise<unknown> {
+  async function finish(subject: string, reservation: Reservation, outcome: Outcome): Promise<unknown> {
+    const detailed = detailedEndOf(reservation, outcome);
     try {
-      if (detailed) return await connection.persist(detailed);
+      if (detailed) return await deletes.endOfTurn().then(() => connection.persist(detailed));
     } catch (error) {
       if (!isProblem(error, "bad_request", "too_large")) throw error;
       connection.report(`the result or the traceback of ${subject} cannot be stored`, error);
     }
-    return connection.persist(end);
+    return outcome.is === "done"
+      ? deletes.delete(reservation)
+      : connection.persist(endOf(reservation, outcome));
   }
 
   await loop.repeat(reserve);
