@@ -6,12 +6,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"net/http"
 	"runtime"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"coterie/api"
 )
 
 func offlineClient(t *testing.T) *Client {
@@ -40,6 +46,9 @@ func TestTheFirstInterruptionDecidesTheOutcome(t *testing.T) {
 		{"endless", func(*testing.T) error { return nil }, "failed", "again"},
 		{"fails", func(*testing.T) error { return errors.New("no") }, "failed", "again"},
 		{"panics", func(*testing.T) error { panic("no") }, "failed", "again"},
+		{"nil pointer", func(*testing.T) error { return (*fs.PathError)(nil) }, "failed", "again"},
+		{"gives up", func(*testing.T) error { return Permanent(errors.New("no")) }, "given up", "given up"},
+		{"wraps its interruption", func(*testing.T) error { return Permanent(context.Canceled) }, "failed", "again"},
 		{"exits", func(*testing.T) error { runtime.Goexit(); return nil }, "failed", "again"},
 		{"hangs", func(t *testing.T) error { <-t.Context().Done(); return nil }, "handover, failed: true", "handover, failed: false"},
 	} {
@@ -98,6 +107,10 @@ func outcomeAfter(t *testing.T, mayBeEndless bool, end func(*testing.T) error, e
 		return "again"
 	case handover:
 		return fmt.Sprint("handover, failed: ", outcome.failure != nil)
+	case failure:
+		if outcome.isPermanent {
+			return "given up"
+		}
 	}
 	return "failed"
 }
@@ -117,7 +130,7 @@ func TestOnlyOwnErrorsOfAnInterruptedHandlerAreLogged(t *testing.T) {
 			var log strings.Builder
 			client, work := offlineClient(t), newWork()
 			client.config.Logger = slog.New(slog.NewTextHandler(&log, nil))
-			client.newService(nil).call(t.Context(), "job", work, 0, func(ctx context.Context) error {
+			(&handlers{Service: client.newService(nil)}).attempt(t.Context(), "job", work, false, func(ctx context.Context) error {
 				work.cancel(cause)
 				return kind.end(ctx)
 			})
@@ -157,8 +170,132 @@ func TestAnEndlessHandlerThatReturnsAtItsDeadlineHasNotSucceeded(t *testing.T) {
 				time.Sleep(time.Until(deadline))
 				return nil
 			})
-			if !errors.Is(err, context.DeadlineExceeded) {
+			if !strings.Contains(fmt.Sprint(err), "not finished after 1s") {
 				t.Fatalf("the outcome is %v", err)
+			}
+		})
+	}
+}
+
+func TestAnErrorShortlyBeforeAStopIsNotCounted(t *testing.T) {
+	for stopAfter, isCounted := range map[time.Duration]bool{-time.Second: false, stopWait - 1: false, stopWait + 1: true} {
+		synctest.Test(t, func(t *testing.T) {
+			h := &handlers{Service: offlineClient(t).newService(nil), concurrency: 1, ended: newSignal()}
+			time.AfterFunc(time.Minute+stopAfter, func() {
+				if free := h.free(1); (free == 1) != (stopAfter == stopWait-1) {
+					t.Errorf("%d slots are free after %v", free, stopAfter)
+				}
+				h.Shutdown(t.Context())
+			})
+			outcome := h.attempt(t.Context(), "job", newWork(), false, func(context.Context) error {
+				time.Sleep(time.Minute)
+				return errors.New("signal: terminated")
+			})
+			if time.Sleep(time.Second); (outcome != errInterrupted) != isCounted {
+				t.Errorf("with a stop after %v, the outcome is %v", stopAfter, outcome)
+			}
+		})
+	}
+}
+
+// A faulty error or result panics in one of its methods.
+type faulty string
+
+func (f faulty) panicIn(method faulty) {
+	if f == method {
+		panic(f)
+	}
+}
+
+func (f faulty) Error() string                { f.panicIn("Error"); return "faulty" }
+func (f faulty) Unwrap() error                { f.panicIn("Unwrap"); return nil }
+func (f faulty) Is(error) bool                { f.panicIn("Is"); return false }
+func (f faulty) As(any) bool                  { f.panicIn("As"); return false }
+func (f faulty) LogValue() slog.Value         { panic(f) }
+func (f faulty) MarshalJSON() ([]byte, error) { panic(f) }
+
+func TestAWorkerSurvivesTheMethodsOfErrorsAndResults(t *testing.T) {
+	for _, err := range []error{nil, (*fs.PathError)(nil), faulty("Error"), faulty("Unwrap"), faulty("Is"), faulty("As"),
+		Permanent((*fs.PathError)(nil)), fmt.Errorf("wrapped: %w", faulty("Unwrap"))} {
+		want := "/v1/jobs/1/release"
+		if _, ok := err.(PermanentError); ok {
+			want = "/v1/jobs/1/fail"
+		} else if err == nil {
+			want = "/v1/tubes/t/jobs/delete"
+		}
+		synctest.Test(t, func(t *testing.T) {
+			c, requests := clientWithOneJob(t)
+			go c.NewWorker(WorkerConfig{Tubes: []string{"t"}}, func(_ context.Context, job *Job) error {
+				job.Result = faulty("")
+				return err
+			}).Run(t.Context())
+			if got := <-requests; got != want {
+				t.Errorf("after %T, the request is %s; want %s", err, got, want)
+			}
+		})
+	}
+}
+
+func TestAHandlerCanPutAJobDuringClose(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, requests := clientWithOneJob(t)
+		go c.NewWorker(WorkerConfig{Tubes: []string{"t"}}, func(ctx context.Context, _ *Job) error {
+			<-ctx.Done()
+			if _, err := Call(ctx, c, api.PutJob{Tube: "a"}); fmt.Sprint(err) != "coterie: closed: the request was not sent" {
+				t.Errorf("with the cancelled context: %v", err)
+			}
+			_, err := Call(context.WithoutCancel(ctx), c, api.PutJob{Tube: "b"})
+			return err
+		}).Run(t.Context())
+		time.Sleep(time.Second)
+		if err := c.Close(); err != nil || len(requests) != 2 || <-requests != "/v1/tubes/b/jobs" {
+			t.Errorf("Close returned %v, or the job was not put", err)
+		}
+	})
+}
+
+// clientWithOneJob returns a client whose first reserve gets a job, and the paths of its other writes.
+func clientWithOneJob(t *testing.T) (*Client, chan string) {
+	requests := make(chan string, 10)
+	var isReserved atomic.Bool
+	return clientOf(t, func(request *http.Request) (int, string) {
+		if request.Method == http.MethodGet {
+			return http.StatusNotFound, ""
+		} else if request.URL.Path != "/v1/reserve" {
+			requests <- request.URL.Path
+		} else if !isReserved.Swap(true) {
+			return http.StatusOK, `{"jobs": [{"job": 1, "tube": "t", "token": 2, "ttr_ms": 60000, "keep_ms": 1}]}`
+		} else {
+			sleep(request.Context(), time.Second)
+		}
+		return http.StatusOK, "{}"
+	}), requests
+}
+
+func TestTheDeletesOfOneMomentAreOneRequestForEachTube(t *testing.T) {
+	done := append(slices.Repeat([]doneJob{{tube: "a"}}, 130), doneJob{tube: "b"}, doneJob{tube: "b"}, doneJob{tube: "b", result: []byte("1")})
+	var got []string
+	for _, jobs := range deleteRequests(done) {
+		got = append(got, fmt.Sprint(jobs[0].tube, len(jobs), string(jobs[0].result)))
+	}
+	if slices.Sort(got); fmt.Sprint(got) != "[a100 a30 b11 b2]" {
+		t.Error(got)
+	}
+}
+
+func TestAWriteWaitsOnlyShortlyForItsOtherOperations(t *testing.T) {
+	for _, count := range []int{1, 2} {
+		synctest.Test(t, func(t *testing.T) {
+			c, began := offlineClient(t), time.Now()
+			ch := &channel{transport: c.transport, link: &link{ctx: c.ctx}, queued: newSignal(), pending: map[int64]chan *reply{}}
+			together := inOneWrite(2)
+			for range count {
+				go ch.exchange(together(t.Context()), message{}, time.Hour)
+				synctest.Wait()
+			}
+			<-ch.queued
+			if waited := time.Since(began); len(ch.queue) != count || (waited == sharedWriteWait) != (count == 1) {
+				t.Errorf("%d of 2 operations: %d are written after %v", count, len(ch.queue), waited)
 			}
 		})
 	}

@@ -68,7 +68,7 @@ func (c *Client) do(ctx context.Context, request api.Request, timeout time.Durat
 	if isWindowed {
 		p := c.window.add(m)
 		defer func() { c.window.leave(p, wasServed(err)) }()
-		queued, cancel := either(ctx, c.closing)
+		queued, cancel := either(ctx, c.handingOver) // until then, handlers may clean up
 		defer cancel()
 		if timeout, err = c.window.wait(queued, p, timeout); err != nil {
 			return nil, err

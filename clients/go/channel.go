@@ -122,9 +122,18 @@ func (m message) item(id int64) []byte {
 	return array([][]byte{strconv.AppendInt(nil, id, 10), name, fields, key, headers})
 }
 
-// onQueued is the context key of a func() that is called when an operation has its place on a channel.
-// HTTP requests have no order, so they do not call it.
-type onQueued struct{}
+// sharedWrite is the context key of the number of operations that are yet to be queued for one write.
+type sharedWrite struct{}
+
+// sharedWriteWait is how long an operation waits for the others of its write, which may use another connection.
+const sharedWriteWait = time.Millisecond
+
+// inOneWrite returns a function that marks the contexts of n operations, so that a channel sends them together.
+func inOneWrite(n int) func(context.Context) context.Context {
+	left := new(atomic.Int64)
+	left.Store(int64(n))
+	return func(ctx context.Context) context.Context { return context.WithValue(ctx, sharedWrite{}, left) }
+}
 
 // exchange sends an operation and waits for its response. If ctx is done first, it cancels it.
 func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duration) (*reply, *Error) {
@@ -139,8 +148,10 @@ func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duratio
 	ch.pending[id] = result
 	ch.mu.Unlock()
 	ch.enqueue(m.item(id))
-	if notify, ok := ctx.Value(onQueued{}).(func()); ok {
-		notify()
+	if left, ok := ctx.Value(sharedWrite{}).(*atomic.Int64); ok && left.Add(-1) > 0 {
+		defer time.AfterFunc(sharedWriteWait, ch.queued.send).Stop()
+	} else {
+		ch.queued.send()
 	}
 	if r := ch.await(ctx, result, m, timeout); r != nil {
 		return r, nil
@@ -149,6 +160,7 @@ func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duratio
 		return <-result, nil
 	}
 	ch.enqueue(fmt.Appendf(nil, `[%d,"cancel"]`, id))
+	ch.queued.send()
 	// Callers with short deadlines would otherwise never leave a node that is silent.
 	ch.transport.background.start(func() {
 		ctx, cancel := context.WithCancel(ch.link.ctx)
@@ -185,7 +197,6 @@ func (ch *channel) enqueue(item []byte) {
 	ch.mu.Lock()
 	ch.queue = append(ch.queue, item)
 	ch.mu.Unlock()
-	ch.queued.send()
 }
 
 // array returns the JSON array of encoded values, and keeps their bytes.

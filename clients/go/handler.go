@@ -30,7 +30,47 @@ const (
 // An ending describes how the call of a handler has ended.
 type ending struct {
 	reason reason
-	err    error // errStillRunning, or the result of the handler
+	// err is errStillRunning, or the result of the handler. Its methods may panic, so do not call them,
+	// not even through [errors.Is].
+	err error
+	// verdict stands for err: nil, a [PostponeError], or a failure.
+	verdict error
+	// isOrderly means that err is expected from a handler whose context was cancelled.
+	isOrderly bool
+}
+
+// A failure is an error of a handler, as plain data.
+type failure struct {
+	kind, message, stack string
+	isPermanent          bool
+}
+
+func (f failure) Error() string { return f.message }
+
+// examine sets the verdict. It is the only code that calls the methods of a handler's error.
+func (e *ending) examine(ctx context.Context) {
+	if e.isOrderly = e.err == nil; e.isOrderly {
+		return
+	}
+	f := failure{kind: fmt.Sprintf("%T", e.err)}
+	if permanent, ok := e.err.(PermanentError); ok {
+		f.kind, f.isPermanent = fmt.Sprintf("%T", permanent.error), true
+	}
+	defer func() {
+		if recover() != nil {
+			f.message = fmt.Sprintf("a method of the handler's error has panicked; check for a nil %s", f.kind)
+			e.verdict = f
+		}
+	}()
+	if later := (PostponeError{}); errors.As(e.err, &later) {
+		e.verdict, e.isOrderly = later, true
+		return
+	}
+	if panicked, ok := e.err.(panicError); ok {
+		f.stack = string(panicked.stack)
+	}
+	f.message, f.isPermanent = e.err.Error(), errors.As(e.err, new(PermanentError))
+	e.verdict, e.isOrderly = f, isAny(e.err, context.Canceled, ctx.Err(), context.Cause(ctx), ErrLost, ErrClosed)
 }
 
 // errStillRunning means that Close has stopped waiting for a handler.
@@ -64,15 +104,16 @@ func (s *Service) call(ctx context.Context, name string, work *held, limit time.
 		}
 		switch cause := cmp.Or(work.Err(), ctx.Err(), c.closing.Err()); {
 		case cause == nil:
-			return ending{notInterrupted, err}
+			return ending{reason: notInterrupted, err: err}
 		case cause == late:
-			return ending{byLimit, err}
+			return ending{reason: byLimit, err: err}
 		case errors.Is(cause, ErrLost):
-			return ending{byLoss, err}
+			return ending{reason: byLoss, err: err}
 		}
-		return ending{byStop, err}
+		return ending{reason: byStop, err: err}
 	}
 	if early := end(context.Canceled); early.reason != notInterrupted {
+		early.examine(work.ctx)
 		return early
 	}
 	ended := make(chan ending, 1)
@@ -84,17 +125,15 @@ func (s *Service) call(ctx context.Context, name string, work *held, limit time.
 			if value := recover(); value != nil {
 				err = panicError{value, debug.Stack()}
 			}
-			ended <- end(err)
+			e := end(err)
+			e.examine(work.ctx)
+			ended <- e
 		}()
 		err = handle(work.ctx)
 	}()
 	for {
 		select {
 		case e := <-ended:
-			// Such an error does not count as a failure, so it would leave no trace.
-			if (e.reason == byStop || e.reason == byLoss) && !isOrderly(work.ctx, e.err) {
-				c.config.Logger.Error("coterie: a handler has failed after its interruption", "work", name, "error", e.err)
-			}
 			return e
 		case <-blocked:
 			err := fmt.Errorf("coterie: %s is blocked %v after MaxRunTime; restart the process", name, blockedAfter)
@@ -114,9 +153,11 @@ func (s *Service) call(ctx context.Context, name string, work *held, limit time.
 	}
 }
 
-// isOrderly reports whether err is an expected result of a handler whose context was cancelled.
-func isOrderly(ctx context.Context, err error) bool {
-	return err == nil || errors.As(err, new(PostponeError)) || isAny(err, context.Canceled, context.Cause(ctx), ErrLost, ErrClosed)
+// logUncounted logs an error of a handler that does not count as a failure, and so would leave no trace.
+func (s *Service) logUncounted(name string, e ending) {
+	if !e.isOrderly {
+		s.client.config.Logger.Error("coterie: a handler has failed after a stop or a loss, which is not counted", "work", name, "error", e.verdict)
+	}
 }
 
 // await counts a handler until stop is called. A failed service ends when only blocked handlers are left.

@@ -3,8 +3,9 @@ package coterie
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
+	"runtime"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -58,51 +59,159 @@ type WorkerConfig struct {
 //
 // If handle returns nil, the job is done, even if the context was cancelled. After an error or a panic,
 // the tube decides when there is another attempt; see [api.RetrySettings]. [Permanent] gives the job up
-// now, and [Postpone] delays it. An error after the worker was stopped does not count as a failure.
+// now, and [Postpone] delays it. Any other error after the worker was stopped, or up to 250 ms
+// before, is only logged.
 func (c *Client) NewWorker(config WorkerConfig, handle func(context.Context, *Job) error) *Service {
 	return c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
-		(&worker{handlers: h, tubes: config.Tubes, handle: handle}).run(ctx, accepting)
+		(&worker{handlers: h, tubes: config.Tubes, handle: handle, done: make(chan doneJob, min(h.concurrency, reserveMax))}).run(ctx, accepting)
 		return nil
 	})
 }
+
+const (
+	reserveMax = 1000
+	deleteMax  = 100
+	// resultJSONMax is the length of the largest result in JSON, where a byte can take six.
+	resultJSONMax = 6*16*1024 + 1024
+)
 
 type worker struct {
 	*handlers
 	tubes  []string
 	handle func(context.Context, *Job) error
-	// The numbers of attempts before and after their deletes were queued.
+	done   chan doneJob
+	// The numbers of attempts before and after their deletes were sent.
 	running, deleting atomic.Int64
+	// starting counts the attempts that have not called their handlers yet.
+	starting, goroutines sync.WaitGroup
 }
 
+// A doneJob is a job whose handler has succeeded.
+type doneJob struct {
+	api.HeldJob
+	tube    string
+	result  json.RawMessage
+	timeout time.Duration // of its delete
+}
+
+// run sends the deletes of each moment, and in the same write a reserve for the free slots.
 func (w *worker) run(ctx, accepting context.Context) {
-	var attempts sync.WaitGroup
-	defer attempts.Wait()
-	for accepting.Err() == nil {
-		// Each slot may have one delete in progress, which can share a log entry with the next reserve.
-		free := w.free(int(w.running.Load()) + max(int(w.deleting.Load())-w.concurrency, 0))
-		if free == 0 {
-			select {
-			case <-w.ended:
-			case <-accepting.Done():
-			}
-			continue
+	defer w.goroutines.Wait()
+	reserved, isReserving := make(chan []api.Reservation), false
+	var sent time.Time // of the reserve
+	for done := []doneJob(nil); ; {
+		done = w.collect(done)
+		running := int(w.running.Add(-int64(len(done))))
+		// Each slot may have one delete in progress.
+		limit := min(w.free(running+max(int(w.deleting.Add(int64(len(done))))-w.concurrency, 0)), reserveMax)
+		if isReserving || accepting.Err() != nil {
+			limit = 0
 		}
-		sent := time.Now()
-		jobs, err := w.reserve(accepting, min(free, 1000))
-		for _, job := range jobs {
-			w.running.Add(1)
-			spawn(&attempts, func() {
-				defer w.ended.send()
-				w.process(ctx, job, sent)
-			})
+		requests := deleteRequests(done)
+		together := inOneWrite(len(requests) + min(limit, 1))
+		for _, jobs := range requests {
+			spawn(&w.goroutines, func() { w.delete(together(ctx), jobs) })
 		}
-		if err != nil && !isAny(err, api.ErrWithdrawn, api.ErrGrantEnded) {
-			if err := w.client.pauseAfter(accepting, err); err != nil {
-				w.fail(err)
-				return
+		if limit > 0 {
+			sent, isReserving = time.Now(), true
+			go func() { reserved <- w.reserveOrPause(together(accepting), limit) }()
+		}
+		if !isReserving && running == 0 && accepting.Err() != nil {
+			return
+		}
+		done = nil
+		select {
+		case job := <-w.done:
+			done = append(done, job)
+		case <-w.ended:
+		case jobs := <-reserved:
+			isReserving = false
+			w.running.Add(int64(len(jobs)))
+			for _, job := range jobs {
+				first := term{sent, milliseconds(job.TTRMs)}
+				w.starting.Add(1)
+				spawn(&w.goroutines, func() { w.process(ctx, job, first) })
 			}
+			w.starting.Wait() // Short jobs then end in the same moment.
 		}
 	}
+}
+
+// collect adds the jobs that are done. It lets other goroutines run for as long as that brings more.
+func (w *worker) collect(done []doneJob) []doneJob {
+	for len(done) < int(w.running.Load()) {
+		if runtime.Gosched(); len(w.done) == 0 {
+			break
+		}
+		for len(w.done) > 0 {
+			done = append(done, <-w.done)
+		}
+	}
+	return done
+}
+
+// deleteRequests returns the jobs of each request. They have the same tube, and a job with a result is alone.
+func deleteRequests(done []doneJob) (requests [][]doneJob) {
+	byTube := map[string][]doneJob{}
+	for _, job := range done {
+		if job.result == nil {
+			byTube[job.tube] = append(byTube[job.tube], job)
+		} else {
+			requests = append(requests, []doneJob{job})
+		}
+	}
+	for _, jobs := range byTube {
+		requests = slices.AppendSeq(requests, slices.Chunk(jobs, deleteMax))
+	}
+	return requests
+}
+
+// delete sends one of the deleteRequests.
+func (w *worker) delete(ctx context.Context, jobs []doneJob) {
+	defer w.ended.send()
+	defer w.deleting.Add(-int64(len(jobs)))
+	first, timeout := jobs[0], time.Duration(0)
+	op := api.DeleteJobs{Tube: first.tube}
+	for _, job := range jobs {
+		op.Jobs, timeout = append(op.Jobs, job.HeldJob), max(timeout, job.timeout)
+	}
+	ctx, cancel := cleanUpContext(ctx, timeout)
+	defer cancel()
+	withResult := api.DeleteJob{Job: first.Job, Token: &first.Token, Result: first.result}
+	response, err := w.end(ctx, requestOf(op), requestOf(withResult), first.result != nil)
+	deleted, err := decode(response, err, new(api.JobsDeleted))
+	if err != nil {
+		for _, job := range jobs {
+			w.logUnended(job.Job, err)
+		}
+		return
+	}
+	for _, job := range deleted.Refused {
+		w.logUnended(job.Job, api.Code(job.Code))
+	}
+}
+
+func (w *worker) logUnended(job int64, err error) {
+	w.client.config.Logger.Warn("coterie: cannot end an attempt; there may be another", "job", job, "error", err)
+}
+
+// cleanUpContext returns the context of a request that ends attempts.
+func cleanUpContext(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancelLinger := linger(ctx)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	return ctx, func() { cancel(); cancelLinger() }
+}
+
+// reserveOrPause returns reserved jobs. After an error, it pauses, or fails the service.
+func (w *worker) reserveOrPause(ctx context.Context, limit int) []api.Reservation {
+	jobs, err := w.reserve(ctx, limit)
+	if err != nil && !isAny(err, api.ErrWithdrawn, api.ErrGrantEnded) {
+		if err := w.client.pauseAfter(ctx, err); err != nil {
+			w.fail(err)
+			<-ctx.Done() // The failure reaches it through goroutines.
+		}
+	}
+	return jobs
 }
 
 // reserve waits for jobs until ctx is done.
@@ -132,10 +241,12 @@ func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, err
 	return nil, err
 }
 
-// process runs an attempt at a job whose request was first sent at sent.
-func (w *worker) process(ctx context.Context, r api.Reservation, sent time.Time) {
+// process runs an attempt at a job, given the term of its reservation.
+func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
+	started := sync.OnceFunc(w.starting.Done)
 	c, name := w.client, fmt.Sprintf("job %d", r.Job)
 	touch := func(ctx context.Context, timeout time.Duration) (term, error) {
+		started() // Nothing may wait for the cluster.
 		response, err := c.send(ctx, requestOf(api.TouchJob{Job: r.Job, Token: r.Token}), timeout)
 		touched, err := decode(response, err, new(api.Touched))
 		if isAny(err, api.ErrStaleToken, api.ErrNotReserved, api.ErrJobNotFound) {
@@ -145,95 +256,98 @@ func (w *worker) process(ctx context.Context, r api.Reservation, sent time.Time)
 		}
 		return term{response.sent, milliseconds(touched.ExpiresInMs)}, nil
 	}
-	first := term{sent, milliseconds(r.TTRMs)}
 	outcome, timeout := errInterrupted, c.config.Timeout
-	var result any
+	var result json.RawMessage
 	if first, err := c.renewBeforeUse(ctx, first, first.interval(), touch); err == nil {
 		l := c.startLease(context.Background(), name, first, touch)
 		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Name: r.Name, Body: r.Body, Token: r.Token,
 			Attempt: r.Attempt, Failures: r.Failures, MaxFailures: r.MaxFailures, Group: r.Group,
 			CreatedAt: time.UnixMilli(r.CreatedAtMs), DueAt: time.UnixMilli(r.DueAtMs)}
-		outcome = w.attempt(ctx, name, &job.held, false, func(ctx context.Context) error { return w.handle(ctx, job) })
+		outcome = w.attempt(ctx, name, &job.held, false, func(ctx context.Context) error {
+			started()
+			err := w.handle(ctx, job)
+			if err == nil && job.Result != nil && r.KeepMs > 0 {
+				result = w.encodeResult(job)
+			}
+			return err
+		})
 		l.cancel(ErrReleased)
-		if outcome == nil {
-			result = job.Result // otherwise, the handler may still write it
-		}
 		timeout = max(timeout, l.current().left())
 	}
+	started()
 	if outcome == nil {
-		// A reserve that overtakes the delete would skip the next job of an ordered group.
-		freeSlot := sync.OnceFunc(func() {
-			w.deleting.Add(1)
-			w.running.Add(-1)
-			w.ended.send()
-		})
-		defer w.deleting.Add(-1)
-		defer freeSlot()
-		ctx = context.WithValue(ctx, onQueued{}, freeSlot)
-	} else {
-		defer w.running.Add(-1)
+		w.done <- doneJob{api.HeldJob{Job: r.Job, Token: r.Token}, r.Tube, result, timeout}
+		return
 	}
-	cleanup, cancel := linger(ctx)
+	defer w.ended.send()
+	defer w.running.Add(-1)
+	cleanup, cancel := cleanUpContext(ctx, timeout)
 	defer cancel()
-	cleanup, cancel = context.WithTimeout(cleanup, timeout)
-	defer cancel()
-	if err := w.report(cleanup, r, outcome, result); err != nil && outcome != errInterrupted {
-		c.config.Logger.Warn("coterie: cannot end an attempt; there may be another", "job", r.Job, "error", err)
+	if err := w.report(cleanup, r, outcome); err != nil && outcome != errInterrupted {
+		w.logUnended(r.Job, err)
 	}
 }
 
-// resultJSONMax is the length of the largest result in JSON, where a byte can take six.
-const resultJSONMax = 6*16*1024 + 1024
-
-// report sends the outcome of an attempt. The tube decides what follows from a failure.
-func (w *worker) report(ctx context.Context, r api.Reservation, outcome error, result any) error {
-	if outcome == nil {
-		op := api.DeleteJob{Job: r.Job, Token: &r.Token}
-		plain := requestOf(op)
-		op.Result = result
-		return w.end(ctx, plain, requestOf(op), result != nil && r.KeepMs > 0)
+// encodeResult returns the result of a job as JSON. If it cannot be stored, the job is done without it.
+func (w *worker) encodeResult(job *Job) json.RawMessage {
+	log := func(cause any) {
+		w.client.config.Logger.Error("coterie: cannot store a result", "job", job.ID, "error", fmt.Sprint(cause))
 	}
+	defer func() {
+		if value := recover(); value != nil {
+			log(value)
+		}
+	}()
+	var body struct{ Result json.RawMessage }
+	encoded, err := json.Marshal(api.DeleteJob{Result: job.Result})
+	if len(encoded) > resultJSONMax {
+		err = api.ErrTooLarge
+	} else if err == nil {
+		err = json.Unmarshal(encoded, &body)
+	}
+	if err != nil {
+		log(err)
+	}
+	return body.Result
+}
+
+// report sends the outcome of a job that is not done. The tube decides what follows from a failure.
+func (w *worker) report(ctx context.Context, r api.Reservation, outcome error) error {
 	if h, ok := outcome.(handover); ok {
 		_, err := w.client.insist(ctx, requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: handoverDelay, Error: h.failure}))
 		return err
 	}
-	var later PostponeError
-	if errors.As(outcome, &later) {
+	if later, ok := outcome.(PostponeError); ok {
 		_, err := w.client.insist(ctx, requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: later.Delay}))
 		return err
 	}
-	next := "retrying"
-	if isPermanent(outcome) || (r.MaxFailures > 0 && r.Failures+1 >= r.MaxFailures) {
+	f, next := outcome.(failure), "retrying"
+	if f.isPermanent || (r.MaxFailures > 0 && r.Failures+1 >= r.MaxFailures) {
 		next = "failed"
 	}
 	w.client.config.Logger.Error("coterie: an attempt at a job has failed", "job", r.Job, "tube", r.Tube, "error", outcome,
 		"failures", r.Failures+1, "max_failures", r.MaxFailures, "next_state", next)
-	failure := w.client.describe(outcome)
+	described := w.client.describe(f)
 	failed := func(stack string) api.Request {
-		if isPermanent(outcome) {
-			return requestOf(api.FailJob{Job: r.Job, Token: &r.Token, Error: failure, Traceback: stack})
+		if f.isPermanent {
+			return requestOf(api.FailJob{Job: r.Job, Token: &r.Token, Error: described, Traceback: stack})
 		}
-		return requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Error: failure, Traceback: stack})
+		return requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Error: described, Traceback: stack})
 	}
-	panicked, hasStack := outcome.(panicError)
 	// The cluster keeps the end of a traceback, but a Go stack starts with the cause.
-	return w.end(ctx, failed(""), failed(fmt.Sprintf("%.4000s", panicked.stack)), hasStack)
+	_, err := w.end(ctx, failed(""), failed(fmt.Sprintf("%.4000s", f.stack)), f.stack != "")
+	return err
 }
 
 // end sends the request that ends an attempt, with its result or the stack of its panic. If these
 // cannot be stored, it is sent without them, because finished work must not be repeated.
-func (w *worker) end(ctx context.Context, plain, detailed api.Request, hasDetails bool) error {
+func (w *worker) end(ctx context.Context, plain, detailed api.Request, hasDetails bool) (*Response, error) {
 	if hasDetails {
-		encoded, err := json.Marshal(detailed.Body)
-		if len(encoded) > resultJSONMax {
-			err = api.ErrTooLarge
-		} else if err == nil {
-			if _, err = w.client.insist(ctx, detailed); !isAny(err, api.ErrBadRequest, api.ErrTooLarge) {
-				return err
-			}
+		response, err := w.client.insist(ctx, detailed)
+		if !isAny(err, api.ErrBadRequest, api.ErrTooLarge) {
+			return response, err
 		}
-		w.client.config.Logger.Error("coterie: cannot store a result or a traceback", "request", plain.Path, "error", err)
+		w.client.config.Logger.Error("coterie: cannot store a result or a traceback", "request", detailed.Path, "error", err)
 	}
-	_, err := w.client.insist(ctx, plain)
-	return err
+	return w.client.insist(ctx, plain)
 }

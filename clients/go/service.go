@@ -20,10 +20,11 @@ type Service struct {
 	// run takes new work until accepting is done, and cancels its handlers when ctx is done.
 	run func(ctx, accepting context.Context, s *Service) error
 
-	isStarted                atomic.Bool
-	accepting, running       context.Context
-	stopAccepting, interrupt context.CancelFunc
-	done                     chan struct{}
+	isStarted atomic.Bool
+	// stopped is done after Shutdown, and accepting also after a failure.
+	stopped, accepting, running    context.Context
+	stop, stopAccepting, interrupt context.CancelFunc
+	done                           chan struct{}
 
 	failure atomic.Pointer[error] // the first one
 	// awaited counts the handlers in progress that are not blocked.
@@ -32,7 +33,8 @@ type Service struct {
 
 func (c *Client) newService(run func(ctx, accepting context.Context, s *Service) error) *Service {
 	s := &Service{client: c, run: run, done: make(chan struct{})}
-	s.accepting, s.stopAccepting = context.WithCancel(context.Background())
+	s.stopped, s.stop = context.WithCancel(context.Background())
+	s.accepting, s.stopAccepting = context.WithCancel(s.stopped)
 	s.running, s.interrupt = context.WithCancel(context.Background())
 	return s
 }
@@ -81,9 +83,10 @@ func (s *Service) Run(ctx context.Context) error {
 // Shutdown stops the service gracefully: it takes no new work, and waits for the handlers in
 // progress. If ctx is done first, it cancels their contexts, and returns the error of ctx at once.
 // The context of a leader is cancelled without that wait. Each handler keeps its job, task or
-// leadership until it returns, or the client is closed.
+// leadership until it returns, or the client is closed. From now on, the errors of jobs and tasks are
+// only logged, except for [Permanent] ones and the time limit.
 func (s *Service) Shutdown(ctx context.Context) error {
-	s.stopAccepting()
+	s.stop()
 	if !s.isStarted.Load() {
 		return nil
 	}

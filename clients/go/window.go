@@ -65,6 +65,10 @@ func (w *window) force() *place {
 // wait returns the rest of the timeout when the call has entered.
 // The timeout starts again whenever the cluster serves a call, so only an outage ends a long queue.
 func (w *window) wait(ctx context.Context, p *place, timeout time.Duration) (time.Duration, error) {
+	why := "the request was not sent"
+	if ctx.Err() == nil {
+		why += ", because it waited for earlier ones"
+	}
 	for began := time.Now(); ctx.Err() == nil; {
 		w.mu.Lock()
 		left, isInside := timeout-min(time.Since(began), time.Since(w.served)), p.isInside
@@ -80,7 +84,7 @@ func (w *window) wait(ctx context.Context, p *place, timeout time.Duration) (tim
 		case <-ctx.Done():
 		}
 	}
-	unsent := noResponse(errors.New("the request was not sent, because it waited for earlier ones"), false)
+	unsent := noResponse(errors.New(why), false)
 	return 0, unsent.endedBy(cmp.Or(context.Cause(ctx), ErrUnavailable), ctx.Err())
 }
 
