@@ -52,6 +52,7 @@ variants:
           - {event: started, as: held}
         service-waits: [{do: work, tube: $name, concurrency: 1}, {poll: GET /v1/tubes/$name, expect: {waiting: 1}}]
         work-arrives: [{cluster: POST /v1/tubes/$name/jobs, body: {body: first}}]
+        more-work-arrives: [{do: put, tube: $name, body: second}]
         work-is-replaced: [{cluster: POST /v1/tubes/$name/purge}, {do: put, tube: $name, body: second}]
         rival-gets-nothing: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: $wait}, expect: {jobs: []}}]
         rival-takes-over: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: 30s}, expect: {jobs: [{failures: $failures}]}}]
@@ -67,6 +68,7 @@ variants:
           - {do: run, pool: $name, concurrency: 1, ttl_ms: $ttl_ms}
           - {triggered: count}
         work-arrives: [{cluster: PUT /v1/pools/$name/tasks, body: {tasks: [{id: first}]}}]
+        more-work-arrives: [{do: put_task, pool: $name, task: second}]
         work-is-replaced: [{cluster: POST /v1/pools/$name/revoke, body: {force: true}}]
         rival-gets-nothing:
           - {use: new-rival}

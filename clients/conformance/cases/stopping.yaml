@@ -95,6 +95,51 @@
     - {use: rival-takes-over, failures: 0}
     - {reply: stop}
 
+- name: error-within-the-grace-time
+  rule: P7
+  each: [attempt]
+  steps:
+    - {use: function-runs, ttl_ms: 300000}
+    - {do: stop, of: $service.id, grace_ms: 300000, as: stop, background: true}
+    - {use: commands-have-begun}
+    - {do: finish, token: $held.token, error: its child was killed}
+    - {use: rival-takes-over, failures: 0}
+    - {event: reported}
+    - {reply: stop}
+    - {no_event: lost}
+
+- name: job-fails-for-good-after-a-stop
+  rule: P7
+  steps:
+    - {use: client-has-job, ttr_ms: 300000}
+    - {do: stop, of: $worker.id, as: stop, background: true}
+    - {event: lost, token: $job.token}
+    - {do: finish, token: $job.token, error: broken, permanent: true}
+    - {reply: stop}
+    - {cluster: GET /v1/jobs/$job.job, expect: {state: failed, last_error: {message: broken}}}
+
+- name: error-just-before-a-stop
+  rule: P8
+  each: [attempt]
+  alone: true
+  steps:
+    - {use: function-runs, ttl_ms: 300000}
+    - {do: finish, token: $held.token, error: its child was killed}
+    - {do: stop, of: $service.id, grace_ms: 300000}
+    - {use: rival-takes-over, failures: 0}
+
+- name: error-waits-without-a-slot
+  rule: P8
+  each: [attempt]
+  alone: true
+  steps:
+    - {use: function-runs, ttl_ms: 300000}
+    - {use: more-work-arrives}
+    - {fault: hold_request, match: /release, times: all}
+    - {do: finish, token: $held.token, error: broken}
+    - {event: started, expect: {token: {above: $held.token}}}
+    - {triggered: hold_request}
+
 - name: function-ends-during-the-close
   rule: P5
   each: [service]
