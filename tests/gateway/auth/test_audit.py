@@ -52,6 +52,20 @@ async def test_a_line_names_the_token_and_the_command(make_api: MakeApi, lines: 
     }
 
 
+async def test_a_line_has_the_ids_of_jobs_but_no_bodies(
+    make_api: MakeApi, lines: AuditLines
+) -> None:
+    _, root = await guarded(make_api, audit_writes=True)
+    await root.call("PUT /v1/schedules/s", {"every": "1h", "job": {"tube": "t", "body": "private"}})
+    await root.call("POST /v1/tubes/t/jobs", {"body": "private"})
+    [job] = (await root.call("POST /v1/tubes/t/reserve", {})).body["jobs"]
+    held = {"job": job["job"], "token": job["token"]}
+    await root.call("POST /v1/tubes/t/jobs/delete", {"jobs": [held]})
+    schedule, *_, delete = lines.take()
+    assert schedule["commands"] == [{"command": "SetSchedule", "name": "s", "job": {"tube": "t"}}]
+    assert delete["commands"] == [{"command": "DeleteJobs", "tube": "t", "jobs": [job["job"]]}]
+
+
 async def test_by_default_only_administration_revocations_and_refused_access_have_lines(
     make_api: MakeApi, lines: AuditLines
 ) -> None:

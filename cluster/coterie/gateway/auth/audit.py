@@ -12,7 +12,9 @@ from typing import Final
 
 from coterie.api.batch import Batch, Batched
 from coterie.api.contract import COMMANDS
+from coterie.api.jobs import DeleteJobs
 from coterie.api.revocations import Revoke
+from coterie.api.schedules import SetSchedule
 from coterie.api.schema.base import Command, Outcome, Refusal
 from coterie.api.sessions import RevokeSession, RevokeSessions
 from coterie.gateway.auth.access import Need
@@ -142,4 +144,8 @@ def _describe(command: Command) -> dict[str, object]:
     for field in _FIELDS[type(command)]:
         if value := getattr(command, field):
             described[field] = value
+    if type(command) is SetSchedule:
+        described["job"] = {"tube": command.job.tube}  # Without its body.
+    elif type(command) is DeleteJobs:
+        described["jobs"] = [job for job, _ in command.jobs]
     return described
