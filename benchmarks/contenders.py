@@ -33,7 +33,7 @@ from coterie.gateway.credentials.principals import root_token
 from jepsen.tools import debian_programs
 
 NODES = 3
-START_TIMEOUT_S = 30.0
+OTHER_CHECKOUT = "other checkout"
 ASK_TIMEOUT_S = 2.0
 POLL_S = 0.02
 
@@ -79,6 +79,7 @@ class Contender(ABC):
     nodes = NODES
     checkout = REPOSITORY
     warmup_s = 0.5
+    start_timeout_s = 30.0
 
     def __init__(self, folder: Path, rng: random.Random, conditions: Conditions = LOCAL):
         self.folder = Path(tempfile.mkdtemp(prefix=f"{self.name}-", dir=folder))
@@ -122,7 +123,7 @@ class Contender(ABC):
 
     @classmethod
     def missing(cls) -> str | None:
-        """Return the command that installs it on Debian; None if the system can run."""
+        """Return how to install it, on Debian; None if the system can run."""
         return None
 
     def environment(self) -> dict[str, str]:
@@ -200,7 +201,7 @@ class Contender(ABC):
         Raises:
             Unsettled: this took too long. The message has the end of each log.
         """
-        deadline = time.monotonic() + START_TIMEOUT_S
+        deadline = time.monotonic() + self.start_timeout_s
         while time.monotonic() < deadline:
             for number, process in enumerate(self._processes):
                 if process is not None and process.poll() is not None:
@@ -295,7 +296,7 @@ class Coterie(Contender):
             checkout: has the code of the nodes and the clients, and perhaps its own `.venv`.
         """
         if checkout != REPOSITORY:
-            self.name = "other checkout"
+            self.name = OTHER_CHECKOUT
         self.nodes = NODES + learners
         super().__init__(folder, rng, conditions)
         self.checkout = checkout.resolve()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import functools
+import shutil
 from pathlib import Path
 
-from jepsen.tools.go_programs import build_package
+from jepsen.tools.go_programs import TOOLS, build_package
 
 REPOSITORY = Path(__file__).resolve().parents[1]
 _MODULE = REPOSITORY / "benchmarks" / "go"
@@ -15,6 +17,20 @@ def build(folder: str, checkout: Path = REPOSITORY) -> Path:
     name = f"bench-{folder}" if checkout == REPOSITORY else f"bench-{folder}-of-{checkout.name}"
     module, client = checkout / "benchmarks" / "go", checkout / "clients" / "go"
     return build_package(module, f"./{folder}", name, uses=(client,))
+
+
+@functools.cache
+def build_with_sdk(folder: str, checkout: Path) -> Path:
+    """Return a program of this checkout, built with the Go SDK of a checkout that may lack the program."""
+    if checkout == REPOSITORY:
+        return build(folder)
+    name, client = f"bench-{folder}-with-{checkout.name}", checkout / "clients" / "go"
+    module = TOOLS / name
+    shutil.rmtree(module, ignore_errors=True)
+    shutil.copytree(_MODULE, module)
+    text = (module / "go.mod").read_text()
+    (module / "go.mod").write_text(text.replace("../../clients/go", f'"{client}"'))
+    return build_package(module, f"./{folder}", name)
 
 
 def etcd() -> Path:

@@ -34,11 +34,11 @@ from benchmarks.contenders import (
     Contender,
     Coterie,
     Etcd,
-    Redis,
     SecureCoterie,
     ZooKeeper,
 )
 from benchmarks.programs import REPOSITORY
+from benchmarks.rabbitmq import RabbitMQ
 from benchmarks.results import Ratio, Result
 
 SYSTEMS: dict[str, tuple[type[Contender], ...]] = {
@@ -177,13 +177,14 @@ def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
             ratios = comparisons.ratios(rows, rounds)
             report.add(name, comparisons.report(rounds), _by_title(rounds), ratios)
     if "workers" in names:
+        peers = [] if options.beside else _usable(workers.PEER_SYSTEMS, options)
         cells = list(
             workers.measure(
                 folder,
                 seconds=options.seconds,
                 rounds=options.rounds,
                 beside=options.beside,
-                with_redis=_is_used(Redis, options),
+                peers=peers,
                 added=added,
             )
         )
@@ -254,9 +255,12 @@ def _usable(kinds: Iterable[type[Contender]], options: argparse.Namespace) -> li
 def _is_used(kind: type[Contender], options: argparse.Namespace) -> bool:
     if options.alone:
         return issubclass(kind, Coterie)
-    if command := kind.missing():
-        print(f"{kind.name} is skipped; to install it on Debian: {command}\n")
-    return not command
+    if kind is RabbitMQ and options.delay:
+        print(f"{kind.name} is skipped; it cannot run with --delay\n")
+        return False
+    if advice := kind.missing():
+        print(f"{kind.name} is skipped; to install it: {advice}\n")
+    return not advice
 
 
 def _by_title(rounds: comparisons.Rounds) -> dict[str, object]:

@@ -1,7 +1,7 @@
-"""Jobs per second through one worker process whose handler does nothing: Coterie, Dramatiq and BullMQ.
+"""Jobs per second through one worker process, and puts from one producer: Coterie, Dramatiq, BullMQ and RabbitMQ.
 
-Each measurement starts `python -m benchmarks.workers PLAN`, or `bullmq/worker.cjs`. That process fills a new
-queue, and then works it off. It prints a line after the warm-up, and another one in the handler of the last job.
+Each measurement starts `python -m benchmarks.workers PLAN`, `node/worker.cjs` or `go/worker`. A worker fills a new
+queue, and then works it off. The process prints a line after the warm-up, and another one after the last job or request.
 """
 
 # ruff: noqa: PLC0415 - each measurement imports only its own client
@@ -16,32 +16,23 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from benchmarks import figures, processes
-from benchmarks.contenders import LOCAL, Conditions, Contender, Coterie, Redis
+from benchmarks import figures, processes, programs
+from benchmarks.contenders import LOCAL, OTHER_CHECKOUT, Conditions, Contender, Coterie, Redis
 from benchmarks.programs import REPOSITORY
+from benchmarks.rabbitmq import RabbitMQ
 from benchmarks.results import Ratio
 from jepsen.tools import node_programs
 
-# A measurement has this number of jobs for each of its seconds, and a fifth more for the warm-up.
-JOBS_PER_S = 5_000
 JOBS_PER_BATCH = 500
 BODY = "x" * 64
-BULLMQ = REPOSITORY / "benchmarks" / "bullmq"
-
-ROWS = (
-    ("Python threads", "sync", "Dramatiq", 16),
-    ("Python asyncio", "asyncio", "Dramatiq", 16),
-    ("TypeScript", "typescript", "BullMQ", 16),
-    ("TypeScript", "typescript", "BullMQ", 100),
-)
-"""Title and client of our worker, the other library, and the concurrency of both."""
+NODE = REPOSITORY / "benchmarks" / "node"
 
 
 class SyncedRedis(Redis):
@@ -54,54 +45,134 @@ class SyncedRedis(Redis):
 
 DURABILITY = {
     Coterie: "3 nodes; synced on 2 before the response",
+    RabbitMQ: "3 nodes; synced on 2 before the response",
     SyncedRedis: "1 node; synced before the response",
 }
 
 
-class Plan(NamedTuple):
-    """The work of one process.
+class Peer(NamedTuple):
+    """Another system with its client."""
+
+    title: str
+    kind: type[Contender]
+    client: str
+
+
+DRAMATIQ = Peer("Dramatiq, synced Redis", SyncedRedis, "dramatiq")
+BULLMQ = Peer("BullMQ, synced Redis", SyncedRedis, "bullmq")
+RABBITMQ = Peer("RabbitMQ, 3 nodes", RabbitMQ, "amqplib")
+PEER_SYSTEMS = (SyncedRedis, RabbitMQ)
+
+
+class Load(NamedTuple):
+    """A kind of work.
 
     Attributes:
-        client: key of CLIENTS, "typescript" or "bullmq".
-        warmup: number of jobs before the `jobs` that are measured.
+        work: "job" (a worker empties a queue), "put", or "lock" (an acquire and its release).
+        concurrency: slots of the worker, or requests in flight. Python and Go send one request at a time.
+        per_s: a measurement has this number of jobs or requests for each of its seconds, and a fifth
+            more for the warm-up.
+        sleep_ms: in the handler of each job; only in Node.js.
+    """
+
+    work: str
+    concurrency: int
+    per_s: int
+    sleep_ms: int = 0
+
+    def __str__(self) -> str:
+        sleep = f" of {self.sleep_ms} ms" if self.sleep_ms else ""
+        return f"{self.work}s{sleep}, {self.concurrency} at a time"
+
+
+class Row(NamedTuple):
+    """A client of Coterie under a load. Without peers, it is only measured beside another checkout."""
+
+    client: str
+    load: Load
+    peers: tuple[Peer, ...] = ()
+
+    def __str__(self) -> str:
+        work, concurrency, _, sleep_ms = self.load
+        unit = {"job": "jobs/s of a worker", "put": "puts/s of a producer", "lock": "lock cycles/s"}
+        sleep = f", {sleep_ms} ms" if sleep_ms else ""
+        return f"{unit[work]}{sleep}, {SDKS[self.client]}, {concurrency} at a time"
+
+
+SDKS = {
+    "sync": "Python threads",
+    "asyncio": "Python asyncio",
+    "typescript": "TypeScript",
+    "go": "Go",
+}
+JOBS_16, JOBS_100 = Load("job", 16, 5_000), Load("job", 100, 5_000)
+ONE_PUT, ONE_LOCK = Load("put", 1, 1_000), Load("lock", 1, 250)
+
+ROWS = (
+    Row("sync", JOBS_16, (DRAMATIQ,)),
+    Row("asyncio", JOBS_16, (DRAMATIQ,)),
+    Row("typescript", JOBS_16, (BULLMQ, RABBITMQ)),
+    Row("typescript", JOBS_100, (BULLMQ, RABBITMQ)),
+    Row("go", JOBS_16, (BULLMQ, RABBITMQ)),
+    Row("go", JOBS_100, (BULLMQ, RABBITMQ)),
+    Row("typescript", Load("job", 16, 800, sleep_ms=20), (BULLMQ, RABBITMQ)),
+    Row("typescript", Load("job", 100, 2_500, sleep_ms=20), (BULLMQ, RABBITMQ)),
+    Row("typescript", ONE_PUT, (BULLMQ, RABBITMQ)),
+    Row("typescript", Load("put", 100, 5_000), (BULLMQ, RABBITMQ)),
+    Row("asyncio", ONE_PUT),
+    Row("go", ONE_PUT),
+    Row("typescript", ONE_LOCK),
+    Row("asyncio", ONE_LOCK),
+    Row("go", ONE_LOCK),
+)
+
+
+class Plan(NamedTuple):
+    """The work of one process; see `Load`.
+
+    Attributes:
+        client: key of SDKS, or the client of a peer.
+        warmup: number of jobs or requests before the `count` that are measured.
     """
 
     client: str
+    work: str
     concurrency: int
+    sleep_ms: int
     port: int
     warmup: int
-    jobs: int
+    count: int
 
 
 class Setup(NamedTuple):
-    """A system and its worker."""
+    """A system with a client under a load."""
 
     contender: Contender
     client: str
-    concurrency: int
+    load: Load
 
     def __str__(self) -> str:
-        return _title(self.contender.name, self.client, self.concurrency)
+        return _title(self.contender.name, self.client, self.load)
 
 
-def _title(system: str, client: str, concurrency: int) -> str:
-    return f"{system}, {client}, {concurrency} at a time"
+def _title(system: str, client: str, load: Load) -> str:
+    return f"{system}, {client}, {load}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cell:
-    """One measurement. CPU times are in microseconds per job.
+    """One measurement. CPU times are in microseconds per job, put or lock cycle.
 
     Attributes:
         nodes_us: of all nodes together.
-        entries: log entries per job; 0 for Redis.
+        entries: log entries per job, put or lock cycle; 0 for other systems.
     """
 
     title: str
-    system: str
+    version: str
     durability: str
-    jobs_per_s: float
-    worker_us: float
+    per_s: float
+    client_us: float
     nodes_us: float
     entries: float
 
@@ -112,104 +183,124 @@ def measure(
     seconds: float,
     rounds: int,
     beside: Path | None,
-    with_redis: bool,
+    peers: Collection[type[Contender]],
     added: Conditions = LOCAL,
 ) -> Iterator[Cell]:
-    """Run all measurements in turns, with new clusters in each round."""
+    """Run all measurements in turns. Each round has new clusters, except for RabbitMQ, which starts slowly.
+
+    Args:
+        beside: another checkout, whose SDKs use its own nodes.
+        peers: those of PEER_SYSTEMS that are measured.
+    """
     rng = random.Random()
-    for number in range(rounds):
-        redis = SyncedRedis(folder, rng, added) if with_redis else None
-        versions = [
-            Coterie(folder, rng, added, checkout=each) for each in (beside, REPOSITORY) if each
-        ]
-        setups = dict.fromkeys(
-            Setup(contender, other.lower() if contender is redis else client, concurrency)
-            for _, client, other, concurrency in ROWS
-            for contender in filter(None, (redis, *versions))
+    checkouts = [beside, REPOSITORY] if beside else [REPOSITORY]
+    with ExitStack() as run:
+        others = {}
+        if RabbitMQ in peers:
+            others[RabbitMQ] = _start(RabbitMQ(folder, rng, added), run)
+        for number in range(rounds):
+            with ExitStack() as stack:
+                if SyncedRedis in peers:
+                    others[SyncedRedis] = _start(SyncedRedis(folder, rng, added), stack)
+                versions = [
+                    _start(Coterie(folder, rng, added, checkout=each), stack) for each in checkouts
+                ]
+                setups = dict.fromkeys(_setups(versions, others))
+                for setup in reversed(setups) if number % 2 else setups:
+                    cell = _measure_one(setup, seconds)
+                    figures.progress(f"round {number + 1}: {setup}: {cell.per_s:,.0f}/s")
+                    yield cell
+
+
+def _start(contender: Contender, stack: ExitStack) -> Contender:
+    stack.callback(contender.stop)
+    contender.start()
+    return contender
+
+
+def _setups(versions: list[Contender], others: dict[type[Contender], Contender]) -> Iterator[Setup]:
+    for client, load, peers in ROWS:
+        yield from (
+            Setup(others[peer.kind], peer.client, load) for peer in peers if peer.kind in others
         )
-        with ExitStack() as stack:
-            for contender in dict.fromkeys(setup.contender for setup in setups):
-                stack.callback(contender.stop)
-                contender.start()
-            for setup in reversed(setups) if number % 2 else setups:
-                yield _measure_one(setup, int(seconds * JOBS_PER_S))
+        if peers or len(versions) > 1:
+            yield from (Setup(version, client, load) for version in versions)
 
 
-def _command(client: str) -> list[str | Path]:
-    """Return the command of a worker, without its plan. Install its library if necessary."""
+def _command(client: str, checkout: Path) -> list[str | Path]:
+    """Return the command of a process, without its plan. Install or build its library if necessary."""
     if client in CLIENTS:
+        # The environment of the contender selects the SDK.
         return [sys.executable, "-m", __name__]
-    if client == "bullmq":
-        library = node_programs.packages(BULLMQ) / "bullmq"
+    if client == "go":
+        return [programs.build_with_sdk("worker", checkout)]
+    if client == "typescript":
+        library = node_programs.client(checkout) / "commonjs" / "dist"
     else:
-        library = node_programs.client() / "commonjs" / "dist"
-    return ["node", BULLMQ / "worker.cjs", library]
+        library = node_programs.packages(NODE) / client
+    return ["node", NODE / "worker.cjs", library]
 
 
-def _measure_one(setup: Setup, jobs: int) -> Cell:
-    contender = setup.contender
+def _measure_one(setup: Setup, seconds: float) -> Cell:
+    contender, client, load = setup
+    command, count = _command(client, contender.checkout), max(5, int(seconds * load.per_s))
     leader = contender.settled()
-    plan = Plan(setup.client, setup.concurrency, contender.ports[leader], jobs // 5, jobs)
+    port = contender.ports[leader]
+    plan = Plan(client, load.work, load.concurrency, load.sleep_ms, port, count // 5, count)
     with subprocess.Popen(
-        [*_command(setup.client), json.dumps(plan)],
+        [*command, json.dumps(plan._asdict())],
         stdout=subprocess.PIPE,
         cwd=REPOSITORY,
         env=contender.environment(),
         preexec_fn=processes.dies_with_us(),  # noqa: PLW1509 - we have one thread
-    ) as worker:
+    ) as process:
         readings = []
         for _ in ("started", "ended"):
-            if not worker.stdout.readline():
-                raise RuntimeError(f"{setup}: the worker failed")
-            now_s, worker_s = time.perf_counter(), processes.cpu_s(worker.pid)
+            if not process.stdout.readline():
+                raise RuntimeError(f"{setup}: the client failed")
+            now_s, client_s = time.perf_counter(), processes.cpu_s(process.pid)
             nodes_s = sum(processes.cpu_s(contender.pid(node)) for node in range(contender.nodes))
-            readings.append((now_s, worker_s, nodes_s, contender.status(leader).applied))
-    if worker.returncode or contender.settled() != leader:
-        raise RuntimeError(f"{setup}: the worker failed, or the leader changed")
-    took_s, worker_s, nodes_s, entries = (end - start for start, end in zip(*readings, strict=True))
+            readings.append((now_s, client_s, nodes_s, contender.status(leader).applied))
+    if process.returncode or contender.settled() != leader:
+        raise RuntimeError(f"{setup}: the client failed, or the leader changed")
+    took_s, client_s, nodes_s, entries = (end - start for start, end in zip(*readings, strict=True))
     return Cell(
         title=str(setup),
-        system=contender.name,
+        version=contender.version,
         durability=DURABILITY[type(contender)],
-        jobs_per_s=jobs / took_s,
-        worker_us=worker_s * 1e6 / jobs,
-        nodes_us=nodes_s * 1e6 / jobs,
-        entries=entries / jobs,
+        per_s=count / took_s,
+        client_us=client_s * 1e6 / count,
+        nodes_us=nodes_s * 1e6 / count,
+        entries=entries / count,
     )
 
 
 def ratios(cells: Sequence[Cell]) -> list[Ratio]:
-    """Return the jobs per second of this checkout's workers beside the others that were measured."""
+    """Return the rates of this checkout's clients beside the others that were measured."""
     rates: dict[str, list[float]] = {}
     for cell in cells:
-        rates.setdefault(cell.title, []).append(cell.jobs_per_s)
+        rates.setdefault(cell.title, []).append(cell.per_s)
     found = []
-    for title, client, other, concurrency in ROWS:
-        for system in dict.fromkeys(cell.system for cell in cells if cell.system != Coterie.name):
-            is_redis = system == SyncedRedis.name
-            found.append(
-                Ratio(
-                    title=f"jobs/s of a worker, {title}, {concurrency} at a time",
-                    beside=f"{other}, synced Redis" if is_redis else system,
-                    ours=rates[_title(Coterie.name, client, concurrency)],
-                    theirs=rates[
-                        _title(system, other.lower() if is_redis else client, concurrency)
-                    ],
-                )
-            )
+    for row in ROWS:
+        others = {peer.title: _title(peer.kind.name, peer.client, row.load) for peer in row.peers}
+        others[OTHER_CHECKOUT] = _title(OTHER_CHECKOUT, row.client, row.load)
+        for beside, title in others.items():
+            if title in rates:
+                ours = rates[_title(Coterie.name, row.client, row.load)]
+                found.append(Ratio(title=str(row), beside=beside, ours=ours, theirs=rates[title]))
     return found
 
 
 _FIELDS = {
-    "jobs_per_s": ("jobs/s", ",.0f"),
-    "worker_us": ("CPU µs per job, worker", ".0f"),
-    "nodes_us": ("CPU µs per job, all nodes", ".0f"),
-    "entries": ("log entries per job", ".3f"),
+    "per_s": ("per second", ",.0f"),
+    "client_us": ("CPU µs each, client", ".0f"),
+    "nodes_us": ("all nodes", ".0f"),
+    "entries": ("log entries each", ".3f"),
 }
 
 
 def report(cells: Sequence[Cell]) -> str:
-    """Return the table of the medians."""
+    """Return the table of the medians, and the versions of the systems."""
     rounds: dict[str, list[Cell]] = {}
     for cell in cells:
         rounds.setdefault(cell.title, []).append(cell)
@@ -220,15 +311,16 @@ def report(cells: Sequence[Cell]) -> str:
 
     head = ("medians", "durability", *(name for name, _ in _FIELDS.values()))
     rows = [(title, own[0].durability, *medians(own)) for title, own in rounds.items()]
-    return figures.table(head, rows)
+    versions = dict.fromkeys(cell.version for cell in cells)
+    return f"{figures.table(head, rows)}\n\n{', '.join(versions)}."
 
 
-# The process of a worker.
+# The measured process.
 
 
 def _counter(plan: Plan, on_last: Callable[[], object]) -> Callable[[object], None]:
     """Return the handler, which only counts its calls."""
-    numbers, last = itertools.count(1), plan.warmup + plan.jobs
+    numbers, last = itertools.count(1), plan.warmup + plan.count
 
     def count(_: object) -> None:
         if (number := next(numbers)) in (plan.warmup, last):
@@ -244,7 +336,7 @@ def _fill_tube(plan: Plan) -> str:
     from coterie import Client
 
     tube = f"bench-{secrets.token_hex(4)}"
-    puts = [{"call": f"POST /v1/tubes/{tube}/jobs", "body": BODY}] * (plan.warmup + plan.jobs)
+    puts = [{"call": f"POST /v1/tubes/{tube}/jobs", "body": BODY}] * (plan.warmup + plan.count)
     with Client(f"127.0.0.1:{plan.port}") as client:
         for at in range(0, len(puts), JOBS_PER_BATCH):
             client.batch(puts[at : at + JOBS_PER_BATCH], atomic=True)
@@ -274,7 +366,19 @@ def _work_asyncio(plan: Plan) -> None:
             count = _counter(plan, worker.stop)
             await worker.run()
 
-    uvloop.run(work(_fill_tube(plan)))
+    async def send_requests() -> None:
+        count, name = _counter(plan, lambda: None), f"bench-{secrets.token_hex(4)}"
+        async with AsyncClient(f"127.0.0.1:{plan.port}") as client:
+            tube = client.tube(name)
+            for number in range(plan.warmup + plan.count):
+                if plan.work == "put":
+                    await tube.put(BODY)
+                else:
+                    async with client.lock(f"{name}-{number}"):
+                        pass
+                count(number)
+
+    uvloop.run(work(_fill_tube(plan)) if plan.work == "job" else send_requests())
 
 
 def _work_dramatiq(plan: Plan) -> None:
@@ -283,7 +387,7 @@ def _work_dramatiq(plan: Plan) -> None:
 
     broker, ended = RedisBroker(host="127.0.0.1", port=plan.port), threading.Event()
     actor = dramatiq.actor(_counter(plan, ended.set), broker=broker)
-    for _ in range(plan.warmup + plan.jobs):
+    for _ in range(plan.warmup + plan.count):
         actor.send(BODY)
     broker.emit_after("process_boot")
     worker = dramatiq.Worker(broker, worker_threads=plan.concurrency)
@@ -295,5 +399,5 @@ def _work_dramatiq(plan: Plan) -> None:
 CLIENTS = {"sync": _work_sync, "asyncio": _work_asyncio, "dramatiq": _work_dramatiq}
 
 if __name__ == "__main__":
-    _plan = Plan(*json.loads(sys.argv[1]))
+    _plan = Plan(**json.loads(sys.argv[1]))
     CLIENTS[_plan.client](_plan)

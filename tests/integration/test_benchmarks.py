@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import random
+import shutil
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
@@ -74,16 +75,42 @@ def test_each_load_runs_with_a_learner_delay_and_slow_syncs(
 
 
 @pytest.mark.floods
-def test_the_workers_of_the_benchmark_empty_their_queues(tmp_path: Path) -> None:
-    """Each worker of Coterie is compared with Dramatiq or BullMQ, at the same concurrency."""
+def test_each_row_of_the_workers_is_measured_beside_its_peers(tmp_path: Path) -> None:
+    """Without RabbitMQ and micromamba, the rows of RabbitMQ are left out, as in the benchmark."""
     debian_programs.found("redis-server")
-    cells = list(workers.measure(tmp_path, seconds=0.1, rounds=1, beside=None, with_redis=True))
-    dramatiq, threads, tasks, bullmq, node, bullmq_100, node_100 = (
-        each.jobs_per_s for each in cells
-    )
-    expected = [threads / dramatiq, tasks / dramatiq, node / bullmq, node_100 / bullmq_100]
-    assert [ratio.rounds[0] for ratio in workers.ratios(cells)] == expected
-    assert "| redis-server, bullmq, 100 at a time |" in workers.report(cells)
+    peers = [kind for kind in workers.PEER_SYSTEMS if not kind.missing()]
+    cells = list(workers.measure(tmp_path, seconds=0.02, rounds=1, beside=None, peers=peers))
+    ratios = {(ratio.title, ratio.beside): ratio for ratio in workers.ratios(cells)}
+    assert list(ratios) == [
+        (str(row), peer.title) for row in workers.ROWS for peer in row.peers if peer.kind in peers
+    ]
+    rates = {each.title: each.per_s for each in cells}
+    go = ratios["jobs/s of a worker, Go, 100 at a time", "BullMQ, synced Redis"]
+    assert go.ours == [rates["coterie, go, jobs, 100 at a time"]]
+    assert go.theirs == [rates["redis-server, bullmq, jobs, 100 at a time"]]
+    assert "| redis-server, bullmq, puts, 1 at a time |" in workers.report(cells)
+
+
+@pytest.mark.floods
+def test_another_checkout_runs_its_own_sdks(tmp_path: Path) -> None:
+    """Each SDK of the other checkout leaves a file when it is loaded."""
+    other = tmp_path / "other"
+    for folder in ("cluster", "clients"):
+        ignore = shutil.ignore_patterns("node_modules", "__pycache__")
+        shutil.copytree(REPOSITORY / folder, other / folder, ignore=ignore)
+    additions = {
+        "cluster/coterie/client/workers/__init__.py": f'open("{tmp_path}/python", "w").close()',
+        "clients/go/mark.go": f'package coterie; import "os"; func init() {{ os.Create("{tmp_path}/go") }}',
+        "clients/typescript/src/platform/node.ts": f'import * as fs from "node:fs"; fs.writeFileSync("{tmp_path}/typescript", "");',
+    }
+    for name, code in additions.items():
+        with (other / name).open("a") as file:
+            file.write(code)
+
+    cells = list(workers.measure(tmp_path, seconds=0.01, rounds=1, beside=other, peers=[]))
+
+    assert [ratio.title for ratio in workers.ratios(cells)] == list(map(str, workers.ROWS))
+    assert {"python", "go", "typescript"} <= {file.name for file in tmp_path.iterdir()}
 
 
 @pytest.mark.floods

@@ -19,9 +19,13 @@ CLIENT = ROOT / "clients" / "typescript"
 CLIENT_FOLDERS = ("src", "test", "examples", "commonjs")
 
 
-def packages(source: Path) -> Path:
-    """Install the packages of the `package.json` in a folder; return their `node_modules`."""
-    folder = TOOLS / source.name
+def packages(source: Path, suffix: str = "") -> Path:
+    """Install the packages of the `package.json` in a folder; return their `node_modules`.
+
+    Args:
+        suffix: for the name of the folder in `.tools/`.
+    """
+    folder = TOOLS / f"{source.name}{suffix}"
     files = sorted(source.glob("package*.json"))
 
     def install() -> None:
@@ -34,20 +38,21 @@ def packages(source: Path) -> Path:
     return folder / "node_modules"
 
 
-def client() -> Path:
-    """Build the TypeScript client with its tests and examples; return the folder of the package."""
-    folder = packages(CLIENT).parent
+def client(checkout: Path = ROOT) -> Path:
+    """Build the TypeScript client of a checkout with its tests and examples; return the folder of the package."""
+    source = checkout / CLIENT.relative_to(ROOT)
+    folder = packages(source, "" if checkout == ROOT else f"-of-{checkout.name}").parent
 
     def build() -> None:
         for name in (*CLIENT_FOLDERS, "dist"):
             shutil.rmtree(folder / name, ignore_errors=True)
         for name in CLIENT_FOLDERS:
-            shutil.copytree(CLIENT / name, folder / name)
-        shutil.copy(CLIENT / "tsconfig.json", folder)
+            shutil.copytree(source / name, folder / name)
+        shutil.copy(source / "tsconfig.json", folder)
         subprocess.run(["npm", "run", "--silent", "build"], cwd=folder, check=True)
 
-    sources = [file for name in CLIENT_FOLDERS for file in sorted((CLIENT / name).rglob("*.*"))]
-    _once(folder / "built", [*sorted(CLIENT.glob("*.json")), *sources], build)
+    sources = [file for name in CLIENT_FOLDERS for file in sorted((source / name).rglob("*.*"))]
+    _once(folder / "built", [*sorted(source.glob("*.json")), *sources], build)
     return folder
 
 
