@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 from html import escape
+from itertools import groupby
 from statistics import median
 
 from benchmarks.results import Ratio
@@ -37,7 +38,10 @@ _LEGEND = (
 
 
 def draw(ratios: Sequence[Ratio], notes: Sequence[str]) -> str:
-    """Return the image: first the ratios for which higher is better, then the others."""
+    """Return the image: first the ratios for which higher is better, then the others.
+
+    Neighbouring rows with the same title show it once.
+    """
     powers = [math.log2(value) for ratio in ratios for value in ratio.rounds]
     first, last = math.floor(min(-1, *powers)), math.ceil(max(1, *powers))
     ticks = [2.0**power for power in range(first, last + 1)]
@@ -47,13 +51,15 @@ def draw(ratios: Sequence[Ratio], notes: Sequence[str]) -> str:
         return round(PLOT_LEFT + share * (PLOT_RIGHT - PLOT_LEFT))
 
     shapes, y = [], LINE + 4
-    for lower_is_better, title in ((False, "Higher is better"), (True, "Lower is better")):
+    for lower_is_better, head in ((False, "Higher is better"), (True, "Lower is better")):
         if rows := [ratio for ratio in ratios if ratio.lower_is_better == lower_is_better]:
-            shapes += [_text(MARGIN, y, title, "head"), _text(BESIDE_X, y, "beside", "head")]
+            shapes += [_text(MARGIN, y, head, "head"), _text(BESIDE_X, y, "beside", "head")]
             shapes += _axis(ticks, x_of, y, len(rows))
-            for ratio in rows:
-                y += LINE
-                shapes += _row(ratio, x_of, y)
+            for title, same in groupby(rows, lambda ratio: ratio.title):
+                shapes.append(_text(MARGIN, y + LINE, title, "title"))
+                for ratio in same:
+                    y += LINE
+                    shapes += _row(ratio, x_of, y)
             y += LINE + 12
     shapes += [_text(MARGIN, y + 16 * i, note, "note") for i, note in enumerate((_LEGEND, *notes))]
     height = y + 16 * len(notes) + MARGIN
@@ -73,7 +79,7 @@ def _row(ratio: Ratio, x_of: Callable[[float], int], y: int) -> Iterator[str]:
     value = median(ratio.rounds)
     is_behind = value > 1 if ratio.lower_is_better else value < 1
     left, x, right, middle = x_of(min(ratio.rounds)), x_of(value), x_of(max(ratio.rounds)), y - 4
-    yield _text(MARGIN, y, ratio.title, "title") + _text(BESIDE_X, y, ratio.beside, "title")
+    yield _text(BESIDE_X, y, ratio.beside, "title")
     yield f'<g class="{"behind" if is_behind else "ahead"}">'
     yield f'<line x1="{left}" x2="{right}" y1="{middle}" y2="{middle}"/>'
     if is_behind:
