@@ -12,6 +12,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 RUNTIME := $(VENV)/.runtime
 TESTING := $(VENV)/.testing
+DJANGO := $(VENV)/.django
 DOCS := $(VENV)/.docs
 READY := $(VENV)/.ready
 
@@ -66,7 +67,7 @@ test: ## primitives, fronts, SDK, command line, a few simulated clusters and a r
 	@$(TESTS) $(SELECT_test) $(ARGS)
 
 .PHONY: check
-check: $(TESTING) ## lint, types, imports, and all other short tests
+check: $(DJANGO) ## lint, types, imports, and all other short tests, also of Django, Go and TypeScript
 	@$(MAKE) --no-print-directory --jobs=2 $(OUTPUT_SYNC) $(VENV)/.bytecode-check lint types contracts
 	@$(TESTS) $(SELECT_check) $(ARGS)
 
@@ -78,7 +79,7 @@ $(VENV)/.bytecode-%: $(TESTING)
 EVERY ?= 3
 
 .PHONY: test-stalled
-test-stalled: $(TESTING) ## the short tests, while their processes are stopped for 1.2 s about every 3 s (EVERY=3)
+test-stalled: $(DJANGO) ## the short tests, while their processes are stopped for 1.2 s about every 3 s (EVERY=3)
 	@$(BIN)/python -m tests.stalls --every $(EVERY) $(TESTS) -m "not long" $(ARGS)
 
 # tests/parts.py assigns each long test to one of them.
@@ -273,6 +274,7 @@ lock: ## write the lock files again from pyproject.toml (needs uv; ARGS=--upgrad
 		--output-file requirements/run.lock
 	$(LOCK) $(ARGS) pyproject.toml --all-extras --group test --group lint \
 		--constraint requirements/dev.lock --output-file requirements/test.lock
+	$(LOCK) $(ARGS) --group django --constraint requirements/dev.lock --output-file requirements/django.lock
 	$(LOCK) $(ARGS) --group docs --constraint requirements/dev.lock --output-file requirements/docs.lock
 	$(LOCK) $(ARGS) --group mutants --constraint requirements/dev.lock --output-file requirements/mutants.lock
 	$(LOCK) pyproject.toml --all-extras --no-deps --resolution lowest | \
@@ -287,8 +289,8 @@ clean: ## remove the environment, built tools, data of `make run` and every cach
 
 # --- the environment --------------------------------------------------------------------------
 
-# Each target installs only what it needs: to run, for the short tests, for `make docs`, or everything. Each
-# step has a stamp that is written last, so that an interrupted installation is repeated.
+# Each target installs only what it needs: to run, for `make test`, `make check` or `make docs`, or everything.
+# Each step has a stamp that is written last, so that an interrupted installation is repeated.
 #
 # The lock files are complete, so `--no-deps`: no installer resolves anything, and what is published
 # tomorrow cannot change what is installed. (pip before 23.3 resolves extras again otherwise, and
@@ -320,11 +322,12 @@ $(RUNTIME): requirements/build.lock requirements/run.lock pyproject.toml
 	@touch $@
 
 $(TESTING): requirements/test.lock $(RUNTIME)
+$(DJANGO): requirements/django.lock $(TESTING)
 $(DOCS): requirements/docs.lock $(RUNTIME)
 $(VENV)/.mutants: requirements/mutants.lock $(READY)
 # It replaces locked versions, so tests/test_installing.py makes it in another VENV.
 $(VENV)/.lowest: requirements/lowest.lock $(RUNTIME)
-$(TESTING) $(DOCS) $(VENV)/.mutants $(VENV)/.lowest:
+$(TESTING) $(DJANGO) $(DOCS) $(VENV)/.mutants $(VENV)/.lowest:
 	@echo "installing $<"
 	@$(INSTALL) && "$$@" --require-hashes --no-build-isolation --requirement $<
 	@touch $@

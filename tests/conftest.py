@@ -40,7 +40,7 @@ LONG = re.compile(
         | client/workers/test_signals
         | dashboard/test_(browser|files|overview)
         | deploy/test_(cut|dockerfile|kubernetes)
-        | django/
+        | django/test_wagtail
         | docs/test_site
         | fronts/test_(beanstalkd_differential|goyaad_go)
         | gateway/openapi/test_openapi_fuzz

@@ -13,7 +13,7 @@ PATHS = {
     "gateway": r"(gateway|net)/|test_fuzz|integration/test_(certificates|crowds|limits)",
     "fronts": r"(integration/)?fronts/",
     "sdk": r"(client|django|telemetry|testing)/|integration/(hosts/|testing/|test_sdk)",
-    "clients": r"integration/clients/",
+    "clients": r"(integration/)?clients/",
     "cli": r"(cli|launcher)/|integration/test_dev",
     "dashboard": r"dashboard/",
     "deploy": r"deploy/|test_installing|integration/test_prometheus",

@@ -15,6 +15,7 @@ PARTS = (
     "requirements/run.lock",
     "requirements/deploy.lock",
     "requirements/test.lock",
+    "requirements/django.lock",
     "requirements/docs.lock",
 )
 ALL_LOCKS = (

@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[1]
 
 def selection_of(target: str) -> list[str]:
     """Return the arguments with which a target selects among the short tests."""
-    fakes = ["MAKE=true", "TESTING=", "ARGS=", "TESTS=echo"]
+    fakes = ["MAKE=true", "TESTING=", "DJANGO=", "ARGS=", "TESTS=echo"]
     printed = subprocess.check_output(["make", target, *fakes], cwd=ROOT, text=True)
     [arguments] = re.findall(r"^-m not long (.*)", printed, re.MULTILINE)
     return arguments.split()
@@ -27,6 +27,13 @@ def test_make_check_leaves_out_only_the_tests_of_make_test() -> None:
     assert selection_of("check") == left_out
     # `--deselect` takes a prefix: "tests/cli" would also match "tests/client".
     assert all(path.endswith(("/", ".py", "]")) for path in paths)
+
+
+@pytest.mark.parametrize(("target", "installs_django"), [("test", False), ("check", True)])
+def test_only_make_check_installs_django(target: str, installs_django: bool) -> None:
+    command = ["make", "--dry-run", "--always-make", target]
+    printed = subprocess.check_output(command, cwd=ROOT, text=True)
+    assert ("requirements/django.lock" in printed) is installs_django
 
 
 @pytest.mark.parametrize("file", [".ci/run", ".github/workflows/test.yml"])

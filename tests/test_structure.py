@@ -21,6 +21,7 @@ JEPSEN = ROOT / "jepsen-style" / "jepsen"
 
 # Folders of tests that belong to no package of the product.
 OTHER_TESTS = (
+    "clients",
     "data",
     "deploy",
     "docs",

@@ -31,6 +31,14 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
+      # Without these two, `make check` skips the unit tests of their clients.
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "20"
       - run: make test PYTHON=python${{ matrix.python }} ARGS="--color=yes --durations=10"
       - run: make check ARGS="--color=yes --durations=10"
 

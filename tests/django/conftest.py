@@ -15,7 +15,6 @@ from coterie.testing.virtual import VirtualCluster
 @pytest.fixture(scope="session")
 def shop(tmp_path_factory: pytest.TempPathFactory) -> ModuleType:
     """Set up Django, and return the module of the tasks."""
-    # `make check` loads this file, and does not install Django.
     import django
     from django.conf import settings
 

@@ -79,6 +79,7 @@ class Release(Project):
         return self.manage("shell", "-v", "0", "-c", f"from shop.tasks import *\n{code}")
 
 
+@pytest.mark.long
 def test_nothing_is_lost_overlaps_or_stays_blocked(
     coterie_fresh_cluster: ProcessCluster, tmp_path: Path
 ) -> None:
@@ -157,6 +158,7 @@ async def block_in_thread():
 """
 
 
+@pytest.mark.long  # A worker that stops waits only a few seconds of real time.
 @pytest.mark.coterie_nodes(1)
 @pytest.mark.parametrize(
     ("task", "state"), [("stream", "ready"), ("block", "delayed"), ("block_in_thread", "delayed")]
@@ -195,7 +197,8 @@ def test_an_interrupted_transaction_does_not_fail_the_next_task(
     coterie_fresh_cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "shop.db")}
-    settings = SETTINGS + 'del OPTIONS["SCHEDULES"]; OPTIONS.update(TIME_LIMIT="2s", RETRIES=0)\n'
+    settings = SETTINGS + 'del OPTIONS["SCHEDULES"]; OPTIONS["RETRIES"] = 0\n'
+    settings += 'OPTIONS["PER_TASK"] = {"shop.tasks.begin": {"TIME_LIMIT": "2s"}}\n'
     settings += f'DATABASES = {{"default": {database}}}'
     release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS + TRANSACTIONS)
     release.shell("begin.enqueue(); query.enqueue()")
@@ -204,6 +207,7 @@ def test_an_interrupted_transaction_does_not_fail_the_next_task(
     assert (job.state, job.last_error) == ("done", None)
 
 
+@pytest.mark.long  # `make check` does not install Sentry.
 @pytest.mark.coterie_nodes(1)
 async def test_a_failed_task_reaches_sentry_with_the_lines_of_the_tutorial(
     coterie_fresh_cluster: ProcessCluster,
