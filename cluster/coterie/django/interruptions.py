@@ -15,6 +15,7 @@ from asgiref.sync import async_to_sync
 from django.db import Error, connections
 
 from coterie.client.leases.holds import Hold
+from coterie.client.workers.offloading import follow_threads
 
 
 def call_task(hold: Hold, task: Any, /, *args: object, **kwargs: object) -> object:
@@ -31,6 +32,7 @@ def call_task(hold: Hold, task: Any, /, *args: object, **kwargs: object) -> obje
     async def call_async() -> object:
         current = asyncio.current_task()
         assert current is not None
+        follow_threads(current.get_loop())
         with _on_interrupt(hold, partial(current.get_loop().call_soon_threadsafe, current.cancel)):
             return await task.acall(*args, **kwargs)
 

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
+from functools import partial
 from typing import Any
 
 import anyio
@@ -107,7 +108,11 @@ class Program:
         self._client: Any = (Client if form == "sync" else AsyncClient)(
             endpoint, clock=lambda: now_ms() + int(self._clock_skipped_s * 1_000)
         )
-        handlers = {"coroutine": function.in_task, "lambda": lambda held: function.in_task(held)}
+        handlers = {
+            "coroutine": function.in_task,
+            "lambda": lambda held: function.in_task(held),
+            "to_thread": partial(asyncio.to_thread, function.in_thread),
+        }
         handle = handlers.get(form, function.in_thread)
         limit = LIMIT_S if has_limit else None
         if kind == "election":

@@ -28,7 +28,7 @@ from tests.client.workers.stopping import GRACE_S, LIMIT_S, TTL_S, Function, Pro
 from tests.polling import until
 
 KINDS = ("worker", "runner", "permanent", "election")
-FORMS = ("coroutine", "lambda", "thread", "sync")
+FORMS = ("coroutine", "lambda", "thread", "sync", "to_thread")
 # "is slow" and "hangs" outlast every time for which the SDK waits.
 ENDINGS = ("reraises", "returns", "reads state", "skips a write", "fails", "is slow", "hangs")
 # Each event, and the reason with which it interrupts a function.
@@ -88,6 +88,9 @@ class Case(NamedTuple):
         if self.kind == "election" or self.ending == "fails":
             return False
         has_token = self.form in {"coroutine", "lambda"} and not self.is_lost
+        if self.form == "to_thread":
+            # The coroutine is cancelled, whatever its thread does.
+            return self.reason is None
         is_complete = self.ending == "returns" or (self.ending == "skips a write" and has_token)
         return self.reason is None or (is_complete and self.kind == "worker")
 

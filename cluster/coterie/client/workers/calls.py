@@ -1,7 +1,8 @@
 """One call of a function of the program, in a task or thread of its own.
 
 An interruption of its hold cancels a coroutine function. A thread cannot be cancelled. Instead,
-`ensure_held()` and `token` of the function's argument raise `LockLost`.
+`ensure_held()` and `token` of the function's argument raise `LockLost`. If the interruption cancels a
+coroutine's wait for a thread, the call continues as that of a plain function until the thread has ended.
 """
 
 from __future__ import annotations
@@ -9,14 +10,18 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Any, TypeAlias, TypeVar
+from weakref import ref
 
 from coterie.client.leases.held import Held, hold_of
 from coterie.client.leases.holds import Reason
 from coterie.client.leases.renewer import CALLER
 from coterie.client.rpc.running_attempt import wake
+from coterie.client.workers.offloading import CALL, follow_threads
 from coterie.client.workers.threads import Threads
 from coterie.errors import LockLost
 
@@ -69,10 +74,13 @@ class FunctionCall:
     is_running = True
     result: Any = None
     _error: BaseException | None = None
+    # The work of the threads whose wait the interruption has cancelled.
+    _offloaded: tuple[Future[Any], ...] = ()
 
     def __init__(self, handler: Handler[Any], held: Held):
         self._handler, self.held, self.hold = handler, held, hold_of(held)
         self._context = copy_context()
+        self._context.run(CALL.set, ref(self))
         self._woken: asyncio.Future[None] = self.hold.renewer.loop.create_future()
 
     @property
@@ -143,6 +151,11 @@ class FunctionCall:
         if self.hold.state == "lost":
             self.hold.interrupt("loss", str(self.hold.loss()))
 
+    def on_cancelled_wait(self, work: Future[Any]) -> None:
+        """End only after this work of a thread, unless the handler has abandoned it before its interruption."""
+        if self.reason is not None or self._is_loop_ending:
+            self._offloaded += (work,)
+
     @property
     def _is_loop_ending(self) -> bool:
         """Whether the program has just cancelled all tasks. Nothing else cancels the task in `wait`."""
@@ -178,6 +191,7 @@ class FunctionCall:
 
     def _start_task(self, awaitable: Awaitable[Any]) -> asyncio.Task[Any]:
         coroutine = awaitable if inspect.iscoroutine(awaitable) else _awaited(awaitable)
+        follow_threads(self.hold.renewer.loop)
         # Not with the loop's task factory: an eager task would run before it can be interrupted.
         task = self.hold.task = asyncio.Task(coroutine, context=self._context)
         task.add_done_callback(self._on_task_end)
@@ -190,7 +204,18 @@ class FunctionCall:
             self._error = error
         self._end()
 
+    def _end_soon(self, _: object) -> None:
+        # The loop may have been closed while the thread was running.
+        with suppress(RuntimeError):
+            self.hold.renewer.loop.call_soon_threadsafe(self._end)
+
     def _end(self) -> None:
+        for work in self._offloaded:
+            if not work.done():
+                # From now on, `token` raises, and `run` waits only as long as for a plain function.
+                self.hold.task = None
+                work.add_done_callback(self._end_soon)
+                return
         try:
             check_result(self._handler, self.result)
         except TypeError as error:

@@ -117,6 +117,9 @@ class Supervisor:
         def on_interrupt() -> None:
             on_blocked = self._fail_for if call.reason == "limit" else self._warn_of
             timers.append(self.loop.call_later(BLOCKED_S, on_blocked, call))
+            if call.hold.task is not None:
+                # The call may continue in a thread, for which `run` does not wait.
+                call.hold.task.add_done_callback(lambda _: self._update())
 
         if self.phase >= Phase.INTERRUPTING:
             self._interrupt(call)

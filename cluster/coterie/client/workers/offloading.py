@@ -1,0 +1,95 @@
+"""Notice when a coroutine stops waiting for a thread, as in a cancelled `asyncio.to_thread`.
+
+The thread continues, so the work of the coroutine's function is still in progress. Neither asyncio nor anyio
+has a public way from a task to the threads that it waits for. So this module wraps the two methods that start
+such threads: `run_in_executor` of the event loop, and `run_sync_in_worker_thread` of anyio. The wrappers
+change nothing for code outside of the functions of workers, runners and elections.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import sys
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Executor, Future
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import cache, partial
+from typing import Any
+from weakref import ref
+
+# The `FunctionCall`. Weak, because the tasks of a function inherit this variable, and can outlast the function.
+CALL: ContextVar[ref[Any]] = ContextVar("call")
+
+
+def current_call() -> Any:
+    """Return the call that has started the current task or thread, or None."""
+    call = CALL.get(None)
+    return None if call is None else call()
+
+
+def follow_threads(loop: Any) -> None:
+    """Install the wrappers for an event loop, unless it has them. anyio gets one only if it is imported."""
+    if getattr(loop.run_in_executor, "func", None) is not _run_in_executor:
+        loop.run_in_executor = partial(_run_in_executor, loop, loop.run_in_executor)
+        if "anyio" in sys.modules:
+            _follow_anyio()
+
+
+def _run_in_executor(
+    loop: asyncio.AbstractEventLoop,
+    original: Callable[..., asyncio.Future[Any]],
+    executor: Executor | None,
+    func: Callable[..., Any],
+    *args: object,
+) -> asyncio.Future[Any]:
+    if current_call() is None:
+        return original(executor, func, *args)
+    if executor is None:
+        work: Future[Any] = Future()
+        waiter = original(None, partial(_run_as, work, func), *args)
+    else:
+        # The executor may pickle the function.
+        work = executor.submit(func, *args)
+        waiter = asyncio.wrap_future(work, loop=loop)
+    waiter.add_done_callback(lambda _: waiter.cancelled() and _on_cancelled(work))
+    return waiter
+
+
+@cache
+def _follow_anyio() -> None:
+    # Its public function can be imported by name, so a wrapper of that would miss calls.
+    with suppress(ImportError, AttributeError):
+        backend = importlib.import_module("anyio._backends._asyncio").AsyncIOBackend
+        backend.run_sync_in_worker_thread = staticmethod(
+            partial(_run_in_anyio, backend.run_sync_in_worker_thread)
+        )
+
+
+async def _run_in_anyio(
+    original: Callable[..., Awaitable[Any]], func: Callable[..., Any], *args: Any, **options: Any
+) -> Any:
+    if current_call() is None:
+        return await original(func, *args, **options)
+    work: Future[Any] = Future()
+    try:
+        return await original(partial(_run_as, work, func), *args, **options)
+    except asyncio.CancelledError:
+        _on_cancelled(work)
+        raise
+
+
+def _run_as(work: Future[Any], func: Callable[..., Any], *args: object) -> Any:
+    """Call a function unless `work` is cancelled, and complete `work` at its end."""
+    if not work.set_running_or_notify_cancel():
+        return None
+    try:
+        return func(*args)
+    finally:
+        work.set_result(None)
+
+
+def _on_cancelled(work: Future[Any]) -> None:
+    if not work.cancel() and (call := current_call()) is not None:
+        call.on_cancelled_wait(work)
