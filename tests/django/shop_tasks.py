@@ -8,10 +8,12 @@ import random
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 from functools import wraps
 from typing import Any
 
+from asgiref.sync import sync_to_async
 from django.db import transaction
 from django.utils.html import format_html
 
@@ -110,3 +112,18 @@ async def hang(returns: bool = False) -> None:
         steps.put("cleaned up")
         if not returns:
             raise
+
+
+@tasks.task
+async def offload(how: str) -> None:
+    def block() -> None:
+        steps.put("started")
+        may_end.wait()
+
+    executor = ThreadPoolExecutor() if how == "executor" else None
+    try:
+        await sync_to_async(block, thread_sensitive=how == "sensitive", executor=executor)()
+    finally:
+        steps.put("interrupted")
+        if executor is not None:
+            executor.shutdown(wait=False)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
+import signal
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -174,6 +176,47 @@ def test_a_worker_exits_although_a_task_does_not_end(
         until((tmp_path / "endless.log").exists)
     job = coterie_fresh_cluster.client().tube("default").job(1)
     assert (job.state, job.failures) == (state, 0)
+
+
+WITH_CHILD = """
+import subprocess
+from coterie.client.workers import attempts
+from coterie.django.compat import signals
+
+attempts.STOP_WAIT_S = 3_600
+signals.task_finished.connect(lambda **_: print("finished", flush=True), weak=False)
+
+@tasks.task
+def convert():
+    try:
+        subprocess.run(["sh", "-c", "echo $$; exec sleep 600"], check=True)
+    finally:
+        print("ended", flush=True)
+"""
+
+
+@pytest.mark.coterie_nodes(1)
+@pytest.mark.parametrize("is_child_first", [False, True])
+def test_a_signal_for_all_processes_does_not_fail_a_task(
+    coterie_fresh_cluster: ProcessCluster, tmp_path: Path, is_child_first: bool
+) -> None:
+    """By default, systemd stops a service in this way, and a task has no retry."""
+    settings = SETTINGS + 'del OPTIONS["SCHEDULES"]'
+    release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS + WITH_CHILD)
+    release.shell("convert.enqueue()")
+    with release.start("coterie_worker") as worker:
+        assert worker.stdout is not None
+        try:
+            assert worker.stdout.readline().startswith("Running")
+            child = int(worker.stdout.readline())
+            if is_child_first:
+                os.kill(child, signal.SIGTERM)
+                assert worker.stdout.readline() == "ended\n"
+        finally:
+            os.killpg(worker.pid, signal.SIGTERM)
+        assert "finished" not in worker.stdout.read()
+    job = coterie_fresh_cluster.client().tube("default").job(1)
+    assert (worker.returncode, job.state, job.failures) == (0, "ready", 0)
 
 
 TRANSACTIONS = """

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import itertools
 import queue
+import sys
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.db import connection
 
 from coterie.client.rpc import operations
 from coterie.client.workers import supervisor
@@ -88,6 +90,43 @@ def test_the_first_interruption_decides(
         assert (job.state, job.failures, reported) == ("ready", 0, [])
     else:
         assert (job.state, job.failures, reported) == ("failed", 1, ["FAILED"])
+
+
+@pytest.mark.parametrize("how", ["sensitive", "insensitive", "executor"])
+def test_an_async_task_has_ended_only_when_its_thread_has(
+    shop: Any, make: Any, coterie: VirtualCluster, monkeypatch: pytest.MonkeyPatch, how: str
+) -> None:
+    monkeypatch.setattr(supervisor, "CLEAN_UP_S", 0.1)
+    backend, tube = make(), coterie.client().tube("shop/default")
+    shop.may_end.clear()
+    shop.offload.enqueue(how)
+    try:
+        with working(backend) as worker:
+            until(lambda: shop.steps.get(timeout=DEADLINE_S) == "started")
+            worker.stop(grace=0)
+        assert shop.steps.get(timeout=DEADLINE_S) == "interrupted"
+        assert (worker.has_running_tasks, tube.job(1).state) == (True, "reserved")
+    finally:
+        shop.may_end.set()
+    until(lambda: tube.job(1).state == "ready")
+
+
+def test_a_receiver_of_a_failure_has_the_exception_and_can_use_the_database(
+    shop: Any, make: Any
+) -> None:
+    seen = []
+
+    def receive(**_: object) -> None:
+        connection.ensure_connection()
+        seen.append(sys.exc_info()[0])
+
+    backend = make()
+    signals.task_finished.connect(receive)
+    try:
+        finished(backend, shop.fail.enqueue())
+    finally:
+        signals.task_finished.disconnect(receive)
+    assert seen == [shop.OutOfStock]
 
 
 def test_a_time_limit_uses_retries_and_spares_the_next_task(

@@ -355,7 +355,7 @@ class AsyncClient:
             concurrency: number of functions at the same time. The worker reserves jobs only for these, and
                 holds at most as many finished jobs until they are deleted.
             on_error: "release" (retry as the tube is configured) or "fail" (give the job up), or a
-                function that returns one of them.
+                function that returns one of them. It does not apply after a stop.
             max_run_time: time limit of one attempt. The function is then interrupted, and an exception
                 counts as a failure. If it still runs a minute later, `run` raises an error.
             on_lost: called with a job whose reservation was lost while it was handled.
@@ -429,7 +429,7 @@ class AsyncClient:
             max_run_time: time limit of one attempt. The function is then interrupted, and an exception
                 counts as a failure. If it still runs a minute later, `run` raises an error.
             on_error: called with a task and the exception it raised, or with None and an error of the
-                cluster.
+                cluster. It is not called for an exception after a stop.
 
         Examples:
             >>> counts = await client.pool("imports").put(["orders"])

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import partial
 from traceback import format_exception
 from typing import Any
 
@@ -20,6 +22,7 @@ from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job
 from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.attempts import use_time_limits
+from coterie.client.workers.offloading import current_call
 from coterie.client.workers.service import GRACE, has_functions
 from coterie.django import results
 from coterie.django.calls import bind, call_in
@@ -160,29 +163,38 @@ class TaskWorker:
             context = [
                 TaskContext(task_result=result, created_at=job.created_at, due_at=job.due_at)
             ]
-        is_last = job.failures >= options.retries or job.failures + 1 == job.max_failures
         try:
             if job.failures > options.retries:
                 self._raise_if_timed_out(job)
             signals.task_started.send(self._sender, task_result=result)
             value = call_task(hold, task, *context, *result.args, **result.kwargs)
-            # The work is done, and must not be repeated because of its value.
-            is_last = True
+        except BaseException as error:
+            if job.failures >= options.retries or job.failures + 1 == job.max_failures:
+                current_call().give_up = partial(copy_context().run, self._fail, job, result, error)
+            raise
+        try:
             done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
             stored = results.job_result(results.with_value(done, normalize_json(value)))
-        except BaseException as error:
-            # After a stop or a loss, the attempt has not failed.
-            if not is_last or (hold.interruption and hold.interruption.reason != "limit"):
-                raise
-            path, traceback = results.path_of(type(error)), "".join(format_exception(error))
-            errors = [base.TaskError(exception_class_path=path, traceback=traceback)]
-            self._send_finished(
-                replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=errors)
-            )
-            _give_up(job, error)
+        except Exception as error:  # noqa: BLE001 - it is the outcome
+            # The work is done, and must not be repeated because of its value.
+            self._fail(job, result, error)
             return None
         self._send_finished(done)
         return stored
+
+    def _fail(self, job: Job, result: Any, error: BaseException) -> None:
+        """Send the signal for a task that has failed, and give its job up."""
+        path, traceback = results.path_of(type(error)), "".join(format_exception(error))
+        errors = [base.TaskError(exception_class_path=path, traceback=traceback)]
+        try:
+            # Django's own receiver logs the current exception.
+            raise error
+        except BaseException:  # noqa: BLE001 - raised above
+            self._send_finished(
+                replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=errors)
+            )
+        close_old_connections()
+        _give_up(job, error)
 
     def _raise_if_timed_out(self, job: Job) -> None:
         """Raise the error of a previous attempt that hung after its time limit, and could not give the job up."""

@@ -99,7 +99,7 @@ class Guarded:
         Args:
             deadlines: returns the current deadlines; called repeatedly.
             log: prints a message.
-            linger_s: returns how long the guard waits for a signal after all processes have ended.
+            linger_s: returns how long the guard waits for a signal after an exit with 0.
 
         Raises:
             OSError: the command could not be started.
@@ -130,7 +130,7 @@ class Guarded:
                         log(f"sent {signal.Signals(number).name} to {_listed(names)}")
                     case {"denied": names}:
                         log(f"no permission to stop {_listed(names)}; waiting until it ends")
-            if not is_stopped:
+            if returncode == 0 and not is_stopped:
                 await asyncio.sleep(linger_s())
         except asyncio.CancelledError:
             self._send(until=(0, 0))

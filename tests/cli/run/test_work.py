@@ -361,6 +361,33 @@ def test_a_command_that_outlasts_the_wait_of_the_sdk_is_not_handed_over(shell: S
     assert (process.returncode, state_of(shell, "jobs")) == (0, "ready")
 
 
+PATIENT = """
+import runpy
+from coterie.client.workers import attempts
+attempts.STOP_WAIT_S = 3_600
+runpy.run_module("coterie", run_name="__main__")
+"""
+
+
+@pytest.mark.parametrize(
+    ("kind", "option"), [("jobs", "--on-error=fail"), ("tasks", "--max-failures=1")]
+)
+def test_work_is_released_if_the_command_is_killed_before_the_worker_gets_its_signal(
+    shell: Shell, kind: str, option: str
+) -> None:
+    words = work_once(shell, kind, "echo $PPID $$; exec sleep 600", option)
+    with subprocess.Popen(
+        [sys.executable, "-c", PATIENT, *words], stdout=subprocess.PIPE
+    ) as process:
+        assert process.stdout is not None
+        guard, command = map(int, process.stdout.readline().split())
+        os.kill(command, signal.SIGTERM)
+        asyncio.run(ended(guard))
+        process.terminate()
+    assert process.returncode == 0
+    assert_released(shell, kind)
+
+
 def test_kill_after_must_end_a_command_before_it_counts_as_blocked(shell: Shell) -> None:
     code, _, err = run(*work_once(shell, "jobs", "true", "--max-run-time=1h", "--kill-after=1m"))
     assert (code, "use less than 60s" in err) == (exits.USAGE, True)

@@ -148,12 +148,13 @@ async def test_tasks_that_fail_together_return_at_different_times(
     await put(client, "runner", *"abcdefgh")
 
     async def handle(_: object) -> None:
-        worker.stop()
         raise OSError
 
     worker = service_of(client, "runner", handle, concurrency=8, retry="4h")
-    await worker.run()
-    taken = served.node.taken
+    running, taken = asyncio.create_task(worker.run()), served.node.taken
+    await until(lambda: sum(isinstance(each, ReleaseTasks) for each in taken) == 8)
+    worker.stop()
+    await running
     delays = {each.delay_ms for each in taken if isinstance(each, ReleaseTasks)}
     assert len(delays) == 8
     assert 2 * 3_600_000 <= min(delays) <= max(delays) <= 4 * 3_600_000

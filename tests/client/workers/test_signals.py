@@ -446,3 +446,60 @@ async def test_a_coroutine_that_ends_its_program_has_failed(served: ServedNode) 
         assert await process.wait() == 3
     async with AsyncClient(served.endpoint) as client:
         assert (await client.tube("t").job(1)).failures == 1
+
+
+WITH_CHILD = """
+import asyncio, os, subprocess, sys
+from coterie import AsyncClient, Client
+from coterie.client.workers import attempts
+
+attempts.STOP_WAIT_S = 3_600
+os.setpgid(0, 0)
+endpoint, variant, kind = sys.argv[1:]
+
+def work(held):
+    try:
+        subprocess.run(["sh", "-c", "echo begun; echo $$; exec sleep 600"], check=True)
+    finally:
+        print("ended", flush=True)
+
+async def work_in_task(held):
+    await asyncio.to_thread(work, held)
+
+def run(client, work):
+    if kind == "worker":
+        return client.worker("t", handle=work, on_error="fail").run(grace="1h", signals=True)
+    runner = client.runner("p", ttl="1h", max_failures=1)
+    runner.task(work)
+    return runner.run(grace="1h", signals=True)
+
+async def main():
+    async with AsyncClient(endpoint) as client:
+        await run(client, work_in_task)
+
+if variant == "asyncio":
+    asyncio.run(main())
+else:
+    with Client(endpoint) as client:
+        run(client, work)
+"""
+
+
+@pytest.mark.parametrize("is_child_first", [False, True])
+@pytest.mark.parametrize("variant", ["asyncio", "sync"])
+@pytest.mark.parametrize("kind", ["worker", "runner"])
+async def test_a_signal_for_all_processes_counts_no_failure(
+    served: ServedNode, kind: str, variant: str, is_child_first: bool
+) -> None:
+    async with running(WITH_CHILD, served.endpoint, variant, kind) as process:
+        assert process.stdout is not None
+        child = int(await process.stdout.readline())
+        if is_child_first:
+            os.kill(child, signal.SIGTERM)
+            assert await process.stdout.readline() == b"ended\n"
+        os.killpg(process.pid, signal.SIGTERM)
+        errors = (await process.communicate())[1]
+    assert (process.returncode, b"CalledProcessError" in errors) == (0, True)
+    async with AsyncClient(served.endpoint) as client:
+        shown = await (client.tube("t").job(1) if kind == "worker" else client.pool("p").task("x"))
+    assert (shown.failures, await is_available(served, kind)) == (0, True)

@@ -103,8 +103,8 @@ class Case(NamedTuple):
         if self.is_lost:
             # The cluster decides.
             return {"again", "failed"}
-        has_failed = self.reason is None and not is_handed_over
-        return {"failed" if has_failed or self.reason == "limit" else "again"}
+        # All other cases have a stop, which excuses an error even without an interruption.
+        return {"failed" if self.reason == "limit" else "again"}
 
 
 def cases() -> Iterator[Any]:

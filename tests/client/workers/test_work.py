@@ -20,6 +20,7 @@ from coterie.client.locks import AsyncCandidacy
 from coterie.client.rpc import connection
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, Response
+from coterie.client.workers import attempts
 from coterie.client.workers.retries import MAX_FAILURES
 from coterie.client.workers.runner import AsyncTask
 from coterie.errors import BadRequest, ClientClosed, LockLost, Timeout
@@ -42,6 +43,14 @@ def logged(caplog: pytest.LogCaptureFixture) -> list[BaseException]:
         for record in caplog.records
         if record.name == "coterie" and record.exc_info and record.exc_info[1] is not None
     ]
+
+
+async def run_until(service: Any, condition: Callable[[], object]) -> None:
+    """Run a worker or runner, and stop it when a condition is true. An earlier stop would excuse its errors."""
+    running = asyncio.create_task(service.run())
+    await until(condition)
+    service.stop()
+    await running
 
 
 def exits(_: object) -> None:
@@ -317,14 +326,13 @@ class TestWorker:
         self, client: AsyncClient, caplog: pytest.LogCaptureFixture
     ) -> None:
         """With the traceback and the next step."""
+        await client.tube("t").configure(retry_delay="1h")
         await client.tube("t").put("x")
 
         def handle(job: AsyncJob) -> None:
-            worker.stop()
             next(iter(()))
 
-        worker = client.worker("t", handle=handle)
-        await worker.run()
+        await run_until(client.worker("t", handle=handle), lambda: caplog.records)
         [record] = caplog.records
         assert (record.name, record.levelname) == ("coterie", "ERROR")
         assert "retried in " in record.getMessage()
@@ -450,17 +458,19 @@ class TestRunner:
 
         @runner.task
         async def do(task: AsyncTask) -> None:
-            if task.failures == 3:
+            if task.failures == 4:
                 runner.stop()
             raise ValueError("never")
 
         await runner.run()
         released = [each for each in served.node.taken if isinstance(each, ReleaseTasks)]
-        for each, limit_ms in zip(released, (20, 40, 80, 160), strict=True):
+        for each, limit_ms in zip(released[:-1], (20, 40, 80, 160), strict=True):
             assert limit_ms / 2 <= each.delay_ms <= limit_ms
         assert (await pool.show()).task_count == 1
 
-    async def test_a_failing_task_does_not_block_others(self, client: AsyncClient) -> None:
+    async def test_a_failing_task_does_not_block_others(
+        self, client: AsyncClient, caplog: pytest.LogCaptureFixture
+    ) -> None:
         """No runner holds it during the pause."""
         await client.pool("p").put(["a bad one", "b", "c"])
         runner = client.runner("p", retry="1h")
@@ -471,10 +481,8 @@ class TestRunner:
             if task.id == "a bad one":
                 raise ValueError(task.id)
             done.append(task.id)
-            if len(done) == 2:
-                runner.stop()
 
-        await runner.run()
+        await run_until(runner, lambda: len(done) == 2 and logged(caplog))
         assert done == ["b", "c"]
         shown = await client.pool("p").task("a bad one")
         assert (shown.state, shown.last_error.type) == ("delayed", "ValueError")
@@ -482,13 +490,13 @@ class TestRunner:
     async def test_a_failed_task_may_go_to_another_runner(self, client: AsyncClient) -> None:
         """For example if the disk of one server is full."""
         await client.pool("p").put(["a"])
-        full, idle = client.runner("p", retry="1ms"), client.runner("p")
+        full = client.runner("p", retry="1ms", on_error=lambda *_: full.stop())
+        idle = client.runner("p")
         failed = asyncio.Event()
 
         @full.task
         async def fail(task: AsyncTask) -> None:
             failed.set()
-            full.stop()
             raise OSError("disk full")
 
         @idle.task
@@ -502,9 +510,14 @@ class TestRunner:
         assert (await client.pool("p").show()).task_count == 0
 
     async def test_a_permanent_task_has_no_limit_and_the_backoff_of_the_cluster(
-        self, client: AsyncClient, served: ServedNode, caplog: pytest.LogCaptureFixture
+        self,
+        client: AsyncClient,
+        served: ServedNode,
+        caplog: pytest.LogCaptureFixture,
+        monkeypatch: pytest.MonkeyPatch,
     ) -> None:
         """It also starts with more failures than the default limit of a runner."""
+        monkeypatch.setattr(attempts, "STOP_WAIT_S", 0)
         served.flows = False
         pool, count = client.pool("p"), MAX_FAILURES + 2
         await pool.put([{"id": "a", "permanent": True}])
@@ -514,14 +527,12 @@ class TestRunner:
         @runner.task
         async def do(task: AsyncTask) -> None:
             seen.append((task.permanent, task.failures))
-            if len(seen) == count:
-                runner.stop()
             raise ValueError("never")
 
         def released() -> list[ReleaseTasks]:
             return [each for each in served.node.taken if isinstance(each, ReleaseTasks)]
 
-        running = asyncio.create_task(runner.run())
+        running = asyncio.create_task(run_until(runner, lambda: len(released()) == count))
         for failures in range(1, count):
             await until(lambda failures=failures: len(released()) == failures)
             assert (await pool.run("a")).run == "started"
@@ -541,11 +552,9 @@ class TestRunner:
 
         @runner.task
         async def do(task: AsyncTask) -> None:
-            if task.failures == 2:
-                runner.stop()
             raise ValueError("never")
 
-        await runner.run()
+        await run_until(runner, lambda: len(logged(caplog)) == 3)
         shown = await pool.task("a")
         assert (shown.state, shown.failures) == ("failed", 3)
         assert "given up after 3 failures" in caplog.records[-1].getMessage()
@@ -941,13 +950,12 @@ async def test_an_exception_in_on_error_is_logged(
     async def handle(job: AsyncJob) -> None:
         if job.body == "1":
             raise ValueError("from the handler")
-        worker.stop()
 
     def on_error(job: AsyncJob, error: Exception) -> Any:
         raise LookupError("from the callback")
 
     worker = client.worker("t", handle=handle, on_error=on_error)
-    await worker.run()
+    await run_until(worker, lambda: logged(caplog))
     assert [str(error) for error in logged(caplog)] == ["from the callback", "from the handler"]
     assert (await tube.show()).retrying == 1
 

@@ -53,7 +53,8 @@ On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue
 on a second signal, they are stopped, and only then do other workers get their work. A command gets
 SIGTERM, and SIGKILL after --kill-after, or earlier if another worker could get its work. Under systemd,
 set KillMode=mixed; otherwise, commands get SIGTERM at once, and their work runs again. SIGHUP and SIGQUIT
-have the same effect as SIGTERM.
+have the same effect as SIGTERM. If a command fails after the signal, its work runs again, and no failure
+is counted, unless it has reached --max-run-time.
 
 End a script with "wait" if it starts background processes. Otherwise, they are stopped within one TTR of
 the job or TTL of the worker, or at --max-run-time. The work has then failed. If the exit code was 0, it is
@@ -170,7 +171,7 @@ def work(
     import asyncio
 
     from coterie.client.rpc.clock import now_ms
-    from coterie.client.workers.service import wait_for_functions
+    from coterie.client.workers.service import drain, wait_for_functions
     from coterie.client.workers.signals import is_repeated, on_signals
     from coterie.client.workers.supervisor import BLOCKED_S
 
@@ -202,7 +203,7 @@ def work(
                 concurrency=min(concurrency, count or concurrency),
                 max_run_time=None if run_ms is None else run_ms / 1_000,
             )
-            commands.on_last = worker.stop
+            commands.on_last = lambda: drain(worker)
 
             def on_signal() -> None:
                 # Completed work has to be reported within the grace time.
@@ -246,7 +247,7 @@ class CommandRunner:
 
     Attributes:
         on_last: called when the last of these runs starts.
-        linger_until_ms: until this time, the guard of a command that has ended waits for a signal.
+        linger_until_ms: until this time, the guard of a command that has exited with 0 waits for a signal.
     """
 
     def __init__(
@@ -323,11 +324,11 @@ class CommandRunner:
                     raise CommandFailed(
                         f"the command was stopped, because {held} was not renewed in time"
                     ) from None
+        if returncode != 0:
+            raise CommandFailed(f"the command {processes.ending_of(returncode)}")
         if guarded.was_interrupted:
             # Many programs exit with 0 after a signal, although their work is not complete.
             await held.release()
-        elif returncode != 0:
-            raise CommandFailed(f"the command {processes.ending_of(returncode)}")
         elif guarded.stopped_processes:
             error = CommandFailed(
                 "the command left background processes, which were stopped: "

@@ -69,10 +69,12 @@ class FunctionCall:
         hold: the hold of that argument.
         is_running: the handler has not ended.
         result: the value that it has returned.
+        give_up: if the handler sets it, and its error counts, this is called in a thread to report the failure.
     """
 
     is_running = True
     result: Any = None
+    give_up: Callable[[], object] | None = None
     _error: BaseException | None = None
     # The work of the threads whose wait the interruption has cancelled.
     _offloaded: tuple[Future[Any], ...] = ()
@@ -92,6 +94,11 @@ class FunctionCall:
     def has_completed(self) -> bool:
         """Whether the handler has returned, without a warning from `state` or `token` that its work may be incomplete."""
         return not self.is_running and self._error is None and not self.hold.has_warned
+
+    @property
+    def has_exited(self) -> bool:
+        """Whether a coroutine has called `sys.exit` without an interruption, which ends the event loop."""
+        return isinstance(self._error, SystemExit) and bool(self.hold.task) and not self.reason
 
     @property
     def failure(self) -> Exception | None:

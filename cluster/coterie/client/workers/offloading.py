@@ -53,7 +53,7 @@ def _run_in_executor(
         # The executor may pickle the function.
         work = executor.submit(func, *args)
         waiter = asyncio.wrap_future(work, loop=loop)
-    waiter.add_done_callback(lambda _: waiter.cancelled() and _on_cancelled(work))
+    waiter.add_done_callback(lambda _: _on_cancelled(work) if waiter.cancelled() else None)
     return waiter
 
 

@@ -45,7 +45,7 @@ class Service:
     def stop(self, *, grace: Length | None = None) -> None:
         """Start nothing new; `run` returns when the functions in progress have ended.
 
-        Call this in the event loop.
+        From now on, an error in a job or task is logged, but not counted as a failure. Call this in the event loop.
 
         Args:
             grace: after this time, interrupt the functions in progress. Each one keeps its work until it
@@ -147,6 +147,11 @@ async def close_services(connection: Connection, within_s: float | None = None) 
                 with suppress(asyncio.CancelledError):
                     await each.reach(Phase.ENDED)
         raise
+
+
+def drain(service: Service) -> None:
+    """Let a running service take no new work. Unlike after `stop`, errors still count as failures."""
+    service._supervisor.drain()
 
 
 def has_functions(service: Service) -> bool:

@@ -59,6 +59,7 @@ class Supervisor:
     Attributes:
         attempts: the attempts in progress.
         calls: the calls for which they wait.
+        threads: the threads of plain functions.
         failure: the error that `run` raises.
         on_end: called when the service has ended.
     """
@@ -74,7 +75,7 @@ class Supervisor:
         self.on_end: Callable[[], object] = lambda: None
         self._name = name
         self._grace_s = grace_s
-        self._threads = Threads(f"coterie {name}", spawn)
+        self.threads = Threads(f"coterie {name}", spawn)
         self._tasks: set[asyncio.Task[None]] = set()
         self._blocked: set[FunctionCall] = set()
         self._is_closing = False
@@ -124,7 +125,7 @@ class Supervisor:
         if self.phase >= Phase.INTERRUPTING:
             self._interrupt(call)
         self.calls.add(call)
-        call.start(self._threads)
+        call.start(self.threads)
         call.hold.on_interrupt.append(on_interrupt)
         if limit_ms is not None:
             timers.append(self.loop.call_later(limit_ms / 1_000, on_limit, limit_ms))
@@ -132,9 +133,7 @@ class Supervisor:
             try:
                 await call.wait()
             except asyncio.CancelledError:
-                # The program has cancelled all tasks, as `asyncio.run` does at its end.
-                self._is_closing = True
-                self.cancel()
+                self._on_cancelled_attempt()
         for timer in timers:
             timer.cancel()
         self.calls.discard(call)
@@ -144,6 +143,18 @@ class Supervisor:
             text = '%s: the function for %s "%s" still runs after the close; end the process'
             LOG.warning(text, self._name, held.kind, call.hold.name)
         return call
+
+    async def pause(self, condition: Callable[[], bool], timeout_s: float) -> None:
+        """Do the same as `until`, in an attempt."""
+        try:
+            await self.until(condition, timeout_s)
+        except asyncio.CancelledError:
+            self._on_cancelled_attempt()
+
+    def _on_cancelled_attempt(self) -> None:
+        # The program has cancelled all tasks, as `asyncio.run` does at its end.
+        self._is_closing = True
+        self.cancel()
 
     # Stopping.
 
@@ -235,7 +246,7 @@ class Supervisor:
                 self._interrupt(call)
         if before < Phase.ENDED <= phase:
             self._changed.set()
-            self._threads.close()
+            self.threads.close()
             self.on_end()
         self._update()
 

@@ -51,6 +51,21 @@ class Threads:
             threading.Thread(target=self._serve, name=self._name, daemon=True).start()
         self._waiting.put(run)
 
+    async def call(self, function: Action) -> None:
+        """Call `function` in a thread; return at its end, or raise its exception."""
+        ended, errors = asyncio.Event(), []
+
+        def run() -> None:
+            try:
+                function()
+            except BaseException as error:  # noqa: BLE001 - the caller gets it
+                errors.append(error)
+
+        self.start(run, ended.set)
+        await ended.wait()
+        if errors:
+            raise errors[0]
+
     def close(self) -> None:
         """End each thread when it is idle."""
         self._waiting.put(None)
