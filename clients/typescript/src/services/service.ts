@@ -21,7 +21,8 @@ export interface Service extends AsyncDisposable {
   /**
    * Start nothing new, and wait until the handlers in progress have returned. After `graceMs`, abort their signals, and
    * wait only 3 s more. The signal of a leader is aborted at once. A handler keeps its work until it returns, or the
-   * client is closed. From now on, its errors are only logged, except for `PermanentError` and the time limit. Do not await this in a handler.
+   * client is closed. From now on, its errors are only logged, except for `PermanentError` and the time limit.
+   * Do not await this in a handler.
    */
   stop(options?: { graceMs?: number }): Promise<void>;
 }

@@ -20,10 +20,12 @@ test("a buffer is put as bytes", async () => {
 
 test("the error of a handler keeps its type", async () => {
   const { job } = await client.put("jest-errors", "a");
-  const quiet = new Client({ onError() {} });
-  await new Promise((started) =>
-    quiet.worker("jest-errors", () => (started(), require("node:fs").readFileSync(1n))),
-  );
+  let quiet;
+  // An earlier close would excuse the error.
+  await new Promise((onError) => {
+    quiet = new Client({ onError });
+    quiet.worker("jest-errors", () => require("node:fs").readFileSync(1n));
+  });
   await quiet.close();
   const { last_error: error, traceback } = await client.call("getJob", { job });
   expect([error.type, traceback]).toEqual(["TypeError", expect.stringContaining("client.test.js")]);
