@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import queue
 import sys
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -127,6 +128,28 @@ def test_a_receiver_of_a_failure_has_the_exception_and_can_use_the_database(
     finally:
         signals.task_finished.disconnect(receive)
     assert seen == [shop.OutOfStock]
+
+
+def test_receivers_of_failures_are_limited_by_the_concurrency(shop: Any, make: Any) -> None:
+    """Many errors can wait for a stop at once, and each receiver may open a connection to the database."""
+    running, counts = [], []
+
+    def receive(task_result: Any, **_: object) -> None:
+        running.append(task_result)
+        time.sleep(0.05)  # Its work.
+        counts.append(len(running))
+        running.remove(task_result)
+
+    backend = make()
+    for _ in range(8):
+        shop.fail.enqueue()
+    signals.task_finished.connect(receive)
+    try:
+        with working(backend):
+            until(lambda: len(counts) == 8)
+    finally:
+        signals.task_finished.disconnect(receive)
+    assert max(counts) == 1
 
 
 def test_a_time_limit_uses_retries_and_spares_the_next_task(
