@@ -858,7 +858,7 @@ class JobModel(JobTables):
         return self.park(seq, tubes[0], command.session or NOBODY, command.wait_ms, wants)
 
     def promised_ms(self, job: ModelJob) -> int:
-        session, _ = self.session_of(job.session)
+        session = self.find(job.session) if job.session else None
         return min(job.until_ms, session.ends_ms if session else job.until_ms) - self.time_ms
 
     def taken(self, job: ModelJob) -> JobReserved:

@@ -78,6 +78,16 @@ def test_a_worker_gets_one_suspect_beside_other_jobs(drive: Drive, group: str | 
     assert (ids(taken(drive, limit=9, worker="b")), seen(drive, 3).suspect) == ([2], True)
 
 
+@pytest.mark.parametrize("group", [None, "ann"])
+def test_a_suspect_comes_before_an_older_job_that_was_due_later(
+    drive: Drive, group: str | None
+) -> None:
+    drive.ask(put(group=group, delay_ms=5 * HOUR), put(group=group), put(group=group))
+    die(drive, 2)
+    after(drive, HOUR)
+    assert ids(taken(drive, limit=2, worker="a")) == [2, 1]
+
+
 def test_a_worker_holds_one_suspect_and_a_quarter_of_those_that_wait(drive: Drive) -> None:
     drive.ask(*[put()] * 50)
     die(drive, 2)

@@ -400,13 +400,14 @@ class Groups:
         least, most = 2, tube.settings.group_limit
         if most == 1:
             least = 1 if tube.settings.failed_blocks_group else _AFTER_FAILED
+        # A group can offer a suspect and another job. Their order decides, and not their ids.
         allowed = (
-            offers[0]
+            (offers[0] >> ID_BITS, (job := self._jobs[offers[0] & ID_MASK]).order, job)
             for (limit, is_suspect), offers in self._offers.items()
             if least <= limit <= (most or limit) and (with_suspects or not is_suspect)
         )
         offer = min(allowed, default=None)
-        return None if offer is None else (offer >> ID_BITS & ID_MASK, self._jobs[offer & ID_MASK])
+        return None if offer is None else (offer[0] & ID_MASK, offer[2])
 
     def count(self, name: str, job: Job, by: int) -> None:
         """Note that a job enters (1) or leaves (-1) the queue of its state."""
