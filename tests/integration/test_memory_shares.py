@@ -82,9 +82,12 @@ async def test_greedy_tenants_leave_memory_for_others(tmp_path: Path) -> None:
         aiohttp.ClientSession() as http,
     ):
         await cluster.succeeds("roles", "set", "all", "admin locks", "admin jobs", "admin tasks")
+        await cluster.succeeds("roles", "set", "limited", "read jobs", "--memory-limit", "12MiB")
         tenants = {}
         for name in ("other", *FLOODS):
-            token = await cluster.succeeds("tokens", "create", name, "--role", "all", "-o", "name")
+            # Sessions have a fair share. Data needs a limit.
+            roles = ["--role", "all", *(["--role", "limited"] if name in {"jobs", "tasks"} else [])]
+            token = await cluster.succeeds("tokens", "create", name, *roles, "-o", "name")
             tenants[name] = Tenant(cluster, http, token)
         working = asyncio.create_task(tenants["other"].work())
         for name, make in FLOODS.items():
@@ -105,13 +108,13 @@ async def test_greedy_tenants_leave_memory_for_others(tmp_path: Path) -> None:
         await until(has_room, "room for a new session")
 
 
-async def test_a_share_holds_when_the_leader_is_killed(tmp_path: Path) -> None:
+async def test_a_memory_limit_holds_when_the_leader_is_killed(tmp_path: Path) -> None:
     """The kill comes while a tenant fills its memory. The new leader refuses it, and serves others."""
     async with (
         started(tmp_path, access=True, memory_max=MEMORY_MAX) as cluster,
         aiohttp.ClientSession() as http,
     ):
-        await cluster.succeeds("roles", "set", "all", "admin jobs")
+        await cluster.succeeds("roles", "set", "all", "admin jobs", "--memory-limit", "40MiB")
         create = partial(cluster.succeeds, "tokens", "create", "--role", "all", "-o", "name")
         greedy = Tenant(cluster, http, await create("greedy"))
         other = Tenant(cluster, http, await create("other"))

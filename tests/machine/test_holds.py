@@ -207,11 +207,8 @@ def test_a_revoked_session_loses_its_waits_and_acquires_nothing(
     assert case.do(KeepAlive(case.a, revoked=(refusal.grants[0].hold,))) == refusal
 
 
-def test_a_full_memory_refuses_neither_repeats_nor_releases(
-    case: Case, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_full_memory_refuses_neither_repeats_nor_releases(case: Case) -> None:
     grant = case.acquire(case.a, 1)
-    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", 0)
     case.drive.memory_pool = 1
     assert isinstance(case.acquire(case.a, 2), MemoryUsed)
     assert case.acquire(case.a, 1) == grant

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from coterie import app, errors
+from coterie.api.access import SetRole, SetToken
 from coterie.api.batch import Batch
 from coterie.api.jobs import DeleteJob, PurgeTube, PutJob
 from coterie.api.locks import AcquireLock
@@ -17,6 +18,7 @@ from coterie.api.schema.base import Command
 from coterie.api.sessions import KeepAlive, OpenSession
 from coterie.config.loading import load
 from coterie.config.settings import ConfigError
+from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.wire.frames import MembersRequest, Storage
 from tests.node.nodes import Ask, Make, Nodes
 
@@ -103,26 +105,28 @@ def test_a_full_cluster_gets_a_new_voter(make: Make) -> None:
     nodes.until(lambda: "c" in engine.members.voters)
 
 
-def test_a_principal_gets_its_share_however_fast_it_sends(make: Make) -> None:
+def test_a_principal_gets_its_memory_limit_however_fast_it_sends(make: Make) -> None:
     """Requests that were accepted together are refused by the state machine, and later ones before the log."""
     nodes = make(access=True, memory_max=SMALL)
     nodes.elect()
     nodes.run(2.0)
-    assert nodes["b"].pools()["memory-bytes"].limit_of("ann") == 1_146_880
+    for command in SetRole("r", (), memory_limit=1_280_000), SetToken("t", "0" * 64, "ann", ("r",)):
+        nodes.answer(nodes.submit("b", command))
+    assert nodes["b"].pools()["memory-bytes"].limit_of("ann") == 1_280_000
     put, asks = PutJob("t", b"x" * 100_000), [Ask("b") for _ in range(20)]
     for ask in asks:
         nodes["b"].submit(put, ask.take, principal="ann")
     nodes.run(1.0)
     assert len(nodes["c"].machine.jobs) == 11
     assert isinstance(asks[-1].error, errors.MemoryShareExceeded)
-    assert " of 1,146,880 bytes" in asks[-1].error.detail
+    assert " of 1,180,000 bytes" in asks[-1].error.detail
     with pytest.raises(errors.MemoryShareExceeded):
         nodes["c"].submit(put, Ask("c").take, principal="ann")
     nodes["c"].submit(put, (ask := Ask("c")).take, principal="bob")
     nodes.answer(ask)
 
 
-@pytest.mark.parametrize("used", [0.1, 0.95], ids=["share", "node"])
+@pytest.mark.parametrize("used", [0.1, 0.95], ids=["pool", "node"])
 def test_a_repeat_gets_its_first_response_although_the_memory_is_full(
     make: Make, used: float
 ) -> None:
@@ -130,10 +134,11 @@ def test_a_repeat_gets_its_first_response_although_the_memory_is_full(
     nodes.elect()
 
     def put(node: str, key: str) -> object:
-        command, ask = PutJob("t", b"x" * 600_000), Ask(node)
+        command, ask = PutJob("t", b"x" * 800_000), Ask(node)
         nodes[node].submit(command, ask.take, key=key, fingerprint=b"f", principal="ann")
         return nodes.answer(ask)
 
+    put("b", "other")
     first = put("b", "first")
     fill(nodes, "b", errors.MemoryFull, used)
     assert put("c", "first") == first
@@ -166,11 +171,11 @@ def test_memory_that_the_allocator_keeps_refuses_nothing(make: Make, principal: 
     nodes.run(2.0)
     nodes["c"].submit(PUT, (ask := Ask("c")).take, principal=principal)
     nodes.answer(ask)
-    assert nodes["c"].pools()["memory-bytes"].limit == 512 * MB
+    assert nodes["c"].pools()["memory-bytes"].limit == 500 * MB
 
 
 def test_a_full_cluster_names_its_tubes_and_a_purge_helps_at_once(make: Make) -> None:
-    nodes, large = make(memory_max=SMALL), PutJob("mail", b"x" * 40_000)
+    nodes, large = make(memory_max=SMALL), PutJob("mail", b"x" * (41_000 - OBJECT_BYTES["jobs"]))
     nodes.elect()
     asks = [nodes.submit("b", large) for _ in range(60)]
     nodes.run(1.0)
@@ -178,7 +183,7 @@ def test_a_full_cluster_names_its_tubes_and_a_purge_helps_at_once(make: Make) ->
         nodes.submit("b", large)
     for error in asks[-1].error, before_the_log.value:
         assert type(error) is errors.MemoryFull
-        assert '(jobs: 2.2 MiB); largest tubes: "mail" 2.2 MiB; start workers' in error.detail
+        assert '(jobs: 2.1 MiB); largest tubes: "mail" 2.1 MiB; start workers' in error.detail
     with pytest.raises(errors.MemoryFull) as of_a_tenant:
         nodes["b"].submit(large, Ask("b").take, principal="ann")
     assert of_a_tenant.value.detail == nodes["b"].status().why_full

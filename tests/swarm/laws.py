@@ -34,7 +34,7 @@ ENTRIES = 160
 
 SMALL_LIMITS = {
     **{name: 3 for name in vars(limits) if name.startswith("WAITERS_PER_")},
-    "ALLOWANCE_BYTES_MIN": 3_000,
+    "CEILING_RESERVE_BYTES_MIN": 3_000,
     "CLAIM_GROUPS_PER_RESOURCE_MAX": 2,
     "FINISHED_BYTES_MAX": 3_000,
     "KEYS_MEMORY_MAX": 8_000,

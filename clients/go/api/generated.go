@@ -2164,8 +2164,7 @@ type SetRole struct {
 	// requests per second that each principal with this role may send to each node, without keepalives and
 	// releases; default: no limit
 	Rate *int64 `json:"rate,omitzero"`
-	// bytes that the jobs and other objects of each principal with this role may use; default: its fair
-	// share
+	// bytes that the jobs and other objects of each principal with this role may use; default: no limit
 	MemoryLimit *int64 `json:"memory_limit,omitzero"`
 	// settings to remove, or to give their defaults: "rate", "memory_limit"
 	Unset []string `json:"-"`
@@ -3489,8 +3488,8 @@ type MemoryItem struct {
 // limits, and are not part of `used_bytes`. `tubes` has the five largest, as far as the client may
 // read them. `warnings` describe refusals that affect only some clients. `finished_kept_ms` is null
 // unless finished jobs had to make room in the last hour; it then is the time for which the last of
-// them had stayed. `shares` has the five largest principals, with the used part of their limits in
-// percent.
+// them had stayed. `shares` has the five largest principals that have a `memory_limit`, with the used
+// part of their room for data in percent.
 type MemoryUse struct {
 	UsedBytes      int64            `json:"used_bytes"`
 	LimitBytes     int64            `json:"limit_bytes"`

@@ -2110,7 +2110,7 @@ export type SetRoleBody = {
   rights?: Array<string>;
   /** requests per second that each principal with this role may send to each node, without keepalives and releases; default: no limit */
   rate?: number | null;
-  /** bytes that the jobs and other objects of each principal with this role may use; default: its fair share */
+  /** bytes that the jobs and other objects of each principal with this role may use; default: no limit */
   memory_limit?: number | null;
 };
 /** The role has these rights. */
@@ -2375,7 +2375,7 @@ export type Storage = {
   snapshot_error?: string | null;
   missing_file?: string | null;
 };
-/** The counted memory of the state. New data is refused if `used_bytes` would exceed `limit_bytes`. `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own limits, and are not part of `used_bytes`. `tubes` has the five largest, as far as the client may read them. `warnings` describe refusals that affect only some clients. `finished_kept_ms` is null unless finished jobs had to make room in the last hour; it then is the time for which the last of them had stayed. `shares` has the five largest principals, with the used part of their limits in percent. */
+/** The counted memory of the state. New data is refused if `used_bytes` would exceed `limit_bytes`. `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own limits, and are not part of `used_bytes`. `tubes` has the five largest, as far as the client may read them. `warnings` describe refusals that affect only some clients. `finished_kept_ms` is null unless finished jobs had to make room in the last hour; it then is the time for which the last of them had stayed. `shares` has the five largest principals that have a `memory_limit`, with the used part of their room for data in percent. */
 export type MemoryUse = {
   used_bytes: number;
   limit_bytes: number;
@@ -3072,7 +3072,7 @@ export type SetRoleCommand = {
   rights?: Array<string>;
   /** requests per second that each principal with this role may send to each node, without keepalives and releases; default: no limit */
   rate?: number | null;
-  /** bytes that the jobs and other objects of each principal with this role may use; default: its fair share */
+  /** bytes that the jobs and other objects of each principal with this role may use; default: no limit */
   memory_limit?: number | null;
 };
 /** Delete a role. Tokens with this role lose its rights. */

@@ -90,7 +90,7 @@ MemoryLimit = Annotated[
         ge=1,
         le=2**48,
         description="bytes that the jobs and other objects of each principal with this role may "
-        "use; default: its fair share",
+        "use; default: no limit",
     ),
 ]
 

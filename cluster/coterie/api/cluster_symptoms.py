@@ -256,7 +256,7 @@ def _memory(view: ClusterView) -> Iterator[Symptom]:
                 "share_low",
                 principal,
                 text,
-                "start its workers, delete its objects, or give it more memory",
+                "start its workers, delete its objects, or raise the memory_limit of its role",
                 share,
             )
 

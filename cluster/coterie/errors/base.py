@@ -9,7 +9,7 @@ Every error states whether the operation certainly did not happen.
     │   │   ├── ShareExceeded   this principal has its share of something; others are not affected
     │   │   └── RateLimited     this principal sends more requests than its roles allow
     │   ├── MemoryFull          the memory of the cluster is full; delete something
-    │   │   └── MemoryShareExceeded  this principal has its share of it; others are not affected
+    │   │   └── MemoryShareExceeded  this principal has reached its own limit; others are not affected
     │   ├── DiskFull            the disk of a node is nearly full; delete something
     │   ├── ShuttingDown        the node is shutting down
     │   ├── WrongCluster        the endpoints belong to different clusters, or to a restored one
@@ -109,7 +109,7 @@ class MemoryFull(Definite):
 
 
 class MemoryShareExceeded(MemoryFull):
-    """This principal uses as much memory as remains for all others; delete some of its objects."""
+    """This principal has reached the `memory_limit` of a role, or its share of the memory for sessions and locks."""
 
     code = "memory_share_exceeded"
 

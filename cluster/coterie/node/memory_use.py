@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from heapq import nlargest
 from operator import attrgetter
 from typing import Final
 
 from coterie.api.cluster import MemoryItem, MemoryUse, mebibytes
 from coterie.api.limits import JOB_BODY_BYTES_MAX
-from coterie.machine.kernel.accounts import INFORMATION, UNSHARED
-from coterie.machine.kernel.parts import parts_of
+from coterie.machine.kernel.accounts import INFORMATION, Accounts
+from coterie.machine.kernel.parts import parts_of, parts_of_ceiling
 from coterie.machine.machine import Machine
 from coterie.shares import EVERYBODY
 
@@ -68,7 +68,7 @@ def memory_use(
             *_refusals(machine, pool),
             *map(_FULL_TABLES.__getitem__, machine.full_key_tables(now_ms)),
         ],
-        shares={name: 100 * used // max(limit, 1) for name, used, limit in _shares(machine, pool)},
+        shares={name: 100 * used // max(limit, 1) for name, used, limit in _limited(machine)},
     )
 
 
@@ -122,20 +122,32 @@ def _finished_kept_ms(machine: Machine, now_ms: int) -> int | None:
     return kept_ms if now_ms - at_ms < _RECENT_MS else None
 
 
-def _shares(machine: Machine, pool: int) -> Iterator[tuple[str, int, int]]:
-    """Yield the largest principals, each with its used bytes and its limit."""
-    shares = machine.core.accounts.as_pool(pool)
-    for principal in nlargest(LARGEST_MAX, shares.used, shares.used.__getitem__):
-        if principal not in UNSHARED:
-            yield principal, shares.used[principal], shares.limit_of(principal)
+def _largest(accounts: Accounts, principals: Iterable[str]) -> list[str]:
+    return nlargest(LARGEST_MAX, principals, lambda name: accounts.of(name).total)
+
+
+def _limited(machine: Machine) -> Iterator[tuple[str, int, int]]:
+    """Yield the largest principals that have a `memory_limit`, each with its used bytes and its limit for data."""
+    accounts = machine.core.accounts
+    sizes = {name: one[0] for name in accounts.by_principal if (one := accounts.ceilings.of(name))}
+    for name in _largest(accounts, sizes):
+        yield name, accounts.of(name).object_bytes, parts_of_ceiling(sizes[name]).data
 
 
 def _refusals(machine: Machine, pool: int) -> Iterator[str]:
-    if machine.core.accounts.refusal_to_add(EVERYBODY, "sessions", _CLIENT_BYTES, pool):
+    accounts = machine.core.accounts
+    if accounts.refusal_to_add(EVERYBODY, "sessions", _CLIENT_BYTES, pool):
         yield "new sessions and locks are refused, because they have filled their reserve too"
-    for principal, used, limit in _shares(machine, pool):
+    else:
+        for principal in _largest(accounts, accounts.by_principal):
+            if accounts.refusal_to_add(principal, "sessions", _CLIENT_BYTES, pool):
+                yield (
+                    f'new sessions and locks of "{principal}" are refused, because it has too many; '
+                    + _ADVICE["sessions"]
+                )
+    for principal, used, limit in _limited(machine):
         if _has_reached(used, limit):
             yield (
                 f'new data of "{principal}" is refused: it uses {mebibytes(used)} of its {mebibytes(limit)}; '
-                "start its workers, delete its objects, or give it more memory"
+                "start its workers, delete its objects, or raise the memory_limit of its role"
             )

@@ -71,6 +71,7 @@ async def test_the_use_of_the_memory_has_only_readable_tubes(make_api: MakeApi) 
     api, root = await guarded(make_api)
     api.node.memory_pool = 1 << 20
     ann = await client(root, "ann", "read cluster", "use jobs/mail")
+    await root.call("PUT /v1/roles/of-ann", {"memory_limit": 350_000})
     await root.call("POST /v1/tubes/secret/jobs", {"body": "x"})
     while (await ann.call("POST /v1/tubes/mail/jobs", {"body": "x" * 5_000})).status == 201:
         pass

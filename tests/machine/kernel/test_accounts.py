@@ -46,7 +46,6 @@ from coterie.api.schema.base import (
     DATA_DISK_SHARE,
     Command,
     MemoryShareUsed,
-    MemoryUsed,
     Outcome,
     QueueFull,
     Refusal,
@@ -103,7 +102,7 @@ class Client:
 
     def fill(self, make: Callable[[int], Command]) -> tuple[int, Refusal]:
         """Send commands until one is refused; return the number of the others, and the refusal."""
-        for number in range(3_000):
+        for number in range(20_000):
             if isinstance(outcome := self.send(make(number)), Refusal):
                 return number, outcome
         raise AssertionError("nothing was refused")
@@ -114,8 +113,7 @@ class Client:
 
 
 @pytest.fixture
-def drive(monkeypatch: pytest.MonkeyPatch) -> Drive:
-    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", POOL // 128)
+def drive() -> Drive:
     drive = Drive()
     drive.memory_pool = POOL
     return drive
@@ -136,7 +134,6 @@ def test_accounts_follow_the_objects(
 ) -> None:
     """They count every named object, equal those of a snapshot, and end with the last object."""
     monkeypatch.setattr(all_walk, "PRINCIPALS", ("ann", "", "root"))
-    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", 4_000)
     walk, machine = all_walk.AllWalk(walk_rng(seed, number)), Machine()
     walk.memory_pool, accounts = 80_000 * (number % 2), machine.core.accounts
     for index in range(1, 301):
@@ -263,7 +260,7 @@ def prepare_floods(drive: Drive, pools: int) -> None:
 
 
 @pytest.mark.parametrize("flood", FLOODS)
-def test_a_principal_gets_half_of_the_real_memory(
+def test_the_counted_memory_is_close_to_the_real_one(
     flood: str, drive: Drive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whatever it creates. The estimate includes room for the allocator, and for an error."""
@@ -271,6 +268,7 @@ def test_a_principal_gets_half_of_the_real_memory(
     monkeypatch.setattr(history, "GRANTS_KEPT_MAX", 1)
     drive.machine = Machine()
     prepare_floods(drive, pools=30)
+    set_ceiling(drive, "ann", ROOM // 2)
     ann = Client(drive, "ann")
     gc.collect()  # Only a full collection empties the free lists, whose objects are not traced.
     tracemalloc.start()
@@ -280,19 +278,10 @@ def test_a_principal_gets_half_of_the_real_memory(
     finally:
         tracemalloc.stop()
     assert isinstance(refusal, MemoryShareUsed)
-    assert 0.44 * ROOM < ann.used < 0.56 * ROOM
+    assert 0.44 * ROOM < ann.used < ROOM // 2 + limits.CEILING_RESERVE_BYTES_MIN
     assert 0.25 < real / ann.used < 1.2
     bob = Client(drive, "bob")
     assert isinstance(bob.send(PutJob("bob", b"x")), JobPut)
-
-
-def test_greedy_principals_leave_room_and_root_gets_the_rest(drive: Drive) -> None:
-    for part, name in enumerate(("ann", "bob", "eve"), 1):
-        client = Client(drive, name)
-        client.fill(lambda _: PutJob("t", b"x" * 2_000))
-        assert client.used == pytest.approx(ROOM / 2**part, abs=3_000)
-    assert Client(drive, "root").fill(lambda _: PutJob("t", b"x" * 2_000))[1] == MemoryUsed()
-    assert drive.machine.core.accounts.total == pytest.approx(ROOM, abs=3_000)
 
 
 DATA = b"x" * 4_000
@@ -314,7 +303,7 @@ def set_ceiling(drive: Drive, principal: str, limit: int) -> None:
     drive.ask(SetRole("r", (), memory_limit=limit), SetToken("t", "0" * 64, principal, ("r",)))
 
 
-@pytest.mark.parametrize("limit", [200_000, ROOM // 2], ids=["ceiling", "share"])
+@pytest.mark.parametrize("limit", [200_000, ROOM], ids=["ceiling", "pool"])
 @pytest.mark.parametrize(
     ("kind", "atomic"),
     # An atomic batch cannot open sessions or set schedules.
@@ -324,15 +313,13 @@ def set_ceiling(drive: Drive, principal: str, limit: int) -> None:
 def test_a_batch_is_accepted_only_if_its_data_fits(
     kind: str, limit: int, atomic: bool, drive: Drive
 ) -> None:
-    if limit < ROOM // 2:
+    if limit < ROOM:
         set_ceiling(drive, "ann", limit)
     ann, numbers = Client(drive, "ann"), count()
     for size in (*[32] * 31, 16, 8, 4, 2, 1):
         ann.send(Batch(tuple(LARGE[kind](ann, next(numbers)) for _ in range(size)), atomic))
-        assert ann.used <= (
-            1.1 * limit if kind == "meta" and limit == ROOM // 2 else limit
-        )  # With the reserve.
-    assert ann.used > 0.9 * limit
+        assert ann.used <= limit + (limits.CEILING_RESERVE_BYTES_MIN if kind == "meta" else 0)
+    assert ann.used > (0.5 if kind == "meta" else 0.85) * limit
 
 
 @pytest.mark.parametrize(
@@ -354,13 +341,13 @@ EXCHANGES: dict[str, Command] = {
     "shrink a task": PutTasks("p", (NewTask("old", b""), NewTask("new"))),
     "replace a job": PutJob("t", DATA, key="k", replace=True),
     "delete and put": Batch((DeleteJob(1), PutJob("t", DATA)), atomic=True),
-    "put into a new tube": Batch((DeleteJob(1), PutJob("next", DATA)), atomic=True),
+    "put into a new tube": Batch((DeleteJob(1), PutJob("next", b"x" * 1_000)), atomic=True),
     "put and cancel": Batch((PutJob("t", DATA), CancelJob(1)), atomic=True),
     "finish and put": Batch(
-        (FinishTasks(None, "p", (("old", None),)), PutJob("t", DATA)), atomic=True
+        (FinishTasks(None, "p", (("old", None),)), PutJob("t", DATA[:3_000])), atomic=True
     ),
 }
-"""Requests that remove about as much as they add."""
+"""Requests that remove at least as much as they add."""
 
 
 @pytest.mark.parametrize("sender", ["ann", "bob"])
@@ -372,7 +359,7 @@ def test_beyond_the_limit_only_own_objects_make_room(kind: str, sender: str, dri
     set_ceiling(drive, sender, 1)
     before = client.used
     assert isinstance(client.send(EXCHANGES[kind]), Refusal) == (sender == "bob")
-    assert client.used <= before + OBJECT_BYTES["tubes"]
+    assert client.used <= before
     assert isinstance(client.send(PutJob("t", b"")), MemoryShareUsed)
 
 
@@ -389,29 +376,37 @@ def replace_held_tasks(client: Client, number: int) -> Command:
     return PutTasks("p", new_tasks(number), replace=True)
 
 
+def finish_held_task(client: Client, number: int) -> Command:
+    client.send(PutTasks("p", (NewTask("0000"),) if number == 0 else ()))
+    client.send(Work(client.session, "p"))
+    finish = FinishTasks(None, "p", ((f"{number:04}", None),))
+    client.send(Batch((finish, PutTasks("q", (NewTask(f"{number:04}"),))), atomic=True))
+    client.send(Work(client.session, "q"))
+    finish = FinishTasks(None, "q", ((f"{number:04}", None),))
+    return Batch((finish, PutTasks("p", (NewTask(f"{number + 1:04}"),))), atomic=True)
+
+
 FALSE_EXCHANGES: dict[str, Callable[[Client, int], Command]] = {
     "errors": fail_and_grow,
     "held tasks": replace_held_tasks,
     "failing deletes": lambda c, n: Batch((DeleteJob(1, token=99), PutJob("t", DATA)) * 9),
+    "tasks that others finish": finish_held_task,
     "reserved jobs": lambda c, n: Batch((ReserveJob(n + 1), EXCHANGES["replace a job"])),
 }
 """Requests that seem to free memory, but let the state grow."""
 
 
 @pytest.mark.parametrize("kind", FALSE_EXCHANGES)
-@pytest.mark.parametrize("limit", [40_000, 80_000], ids=["ceiling", "share"])
-def test_exchanges_end_a_quarter_above_the_limit(
-    kind: str, limit: int, drive: Drive, monkeypatch: pytest.MonkeyPatch
+def test_a_false_exchange_ends_at_the_limit(
+    kind: str, drive: Drive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "CEILING_ALLOWANCE_BYTES_MIN", POOL // 128)
-    drive.memory_pool = 256_000
-    if limit < parts_of(drive.memory_pool).data // 2:
-        set_ceiling(drive, "ann", limit)
+    monkeypatch.setattr(limits, "CEILING_RESERVE_BYTES_MIN", 0)
+    set_ceiling(drive, "ann", limit := 80_000)
     ann = Client(drive, "ann")
     ann.send(EXCHANGES["replace a job"])
     for number in range(500):
         ann.send(FALSE_EXCHANGES[kind](ann, number))
-    assert limit - len(DATA) * 2 < ann.used < 1.25 * limit + len(DATA) * 2
+    assert 0.8 * limit < drive.machine.core.accounts.of("ann").object_bytes <= limit
 
 
 def test_a_duplicate_is_reported_beyond_the_limit(drive: Drive) -> None:
@@ -422,26 +417,20 @@ def test_a_duplicate_is_reported_beyond_the_limit(drive: Drive) -> None:
     assert isinstance(ann.send(put), DuplicateKey)
 
 
-@pytest.mark.parametrize("tickets", [1, 50])
-def test_a_provider_can_restart_beyond_the_limit(tickets: int, drive: Drive) -> None:
-    """Only within the allowance, the tickets can return to its previous sessions."""
-    drive.memory_pool = 0
-    for _ in range(3):
-        ann = Client(drive, "ann")
-        before = ann.used
-        for number in range(tickets):
-            assert not isinstance(
-                ann.send(IssueTicket(ann.session, "r", str(number), DATA)), Refusal
-            )
-        drive.principal = ""
-        set_ceiling(drive, "ann", 1)
-    assert (ann.used > before) == (tickets == 1)
+def test_a_provider_can_restart_beyond_the_limit(drive: Drive) -> None:
+    """There is no room to remember its previous session."""
+    old, new = Client(drive, "ann"), Client(drive, "ann")
+    old.send(IssueTicket(old.session, "r", "t", DATA))
+    set_ceiling(drive, "ann", 1)
+    before = old.used
+    assert not isinstance(new.send(IssueTicket(new.session, "r", "t", DATA)), Refusal)
+    assert new.used == before
 
 
-def test_a_provider_at_the_limit_can_restart_with_a_longer_address(drive: Drive) -> None:
+def test_a_provider_can_restart_with_a_longer_address_beside_a_backlog(drive: Drive) -> None:
     old, new = Client(drive, "ann"), Client(drive, "ann")
     old.send(IssueTicket(old.session, "r", "t", b"host:9999"))
-    set_ceiling(drive, "ann", old.used)
+    old.fill(lambda _: PutJob("t", DATA))
     assert not isinstance(new.send(IssueTicket(new.session, "r", "t", b"host:10000")), Refusal)
 
 
@@ -472,10 +461,8 @@ def test_a_put_of_tasks_needs_room_only_for_the_new_ones(drive: Drive) -> None:
 
 
 def test_a_principal_that_is_full_of_jobs_can_work_on_them(drive: Drive) -> None:
-    """Even after its share has shrunk."""
-    ann, bob = Client(drive, "ann"), Client(drive, "bob")
-    for client in (ann, bob):
-        client.fill(lambda _, tube=client.name: PutJob(tube, b"x" * 2_000))  # type: ignore[misc]
+    ann = Client(drive, "ann")
+    ann.fill(lambda _: PutJob("ann", b"x" * 2_000))
     session = ann.open()
     assert isinstance(ann.send(KeepAlive(session)), SessionRenewed)
     assert isinstance(ann.send(AcquireLock(session, "l")), LockGranted)
@@ -493,11 +480,11 @@ def test_a_principal_that_is_full_of_jobs_can_work_on_them(drive: Drive) -> None
     assert isinstance(ann.send(PutJob("ann", b"x")), JobPut)
 
 
-def test_a_schedule_stops_putting_jobs_while_its_principal_is_full(drive: Drive) -> None:
+def test_a_schedule_stops_putting_jobs_into_a_full_tube(drive: Drive) -> None:
     ann = Client(drive, "ann")
     ann.send(SetSchedule("s", EVERY_HOUR, JobTemplate("t", b"x" * 2_000)))
     ann.fill(lambda _: PutJob("t", b"x" * 2_000))
-    assert ann.send(RunSchedule("s")).reason == "memory_share_exceeded"
+    assert ann.send(RunSchedule("s")).reason == "memory_full"
 
 
 def test_data_counts_for_the_principal_that_replaces_it(drive: Drive) -> None:

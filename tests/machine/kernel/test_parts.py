@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from itertools import count
-
 import pytest
 
 from coterie.api import limits
 from coterie.api.access import SetToken
-from coterie.api.batch import Batch, Batched
 from coterie.api.failures import SHORTENED, Failure
 from coterie.api.jobs import (
     DeleteJob,
@@ -21,13 +18,13 @@ from coterie.api.jobs import (
     ReserveJobs,
 )
 from coterie.api.locks import AcquireLock, LockGranted
-from coterie.api.schema.base import MemoryShareUsed, MemoryUsed
+from coterie.api.schema.base import MemoryUsed
 from coterie.api.sessions import OpenSession
 from coterie.api.tasks import NewTask, PutTasks, ReleaseTasks, Work
 from coterie.machine.kernel.parts import parts_of
 from coterie.node.memory_use import memory_use
 from tests.machine.drive import Drive
-from tests.machine.kernel.test_accounts import HOUR, Client
+from tests.machine.kernel.test_accounts import HOUR, Client, set_ceiling
 from tests.machine.snapshots import load_checked
 
 POOL = 2 << 20
@@ -37,8 +34,7 @@ ERROR = Failure("OSError", "m" * 1_000)
 
 
 @pytest.fixture(params=["", "root", "ann"], ids=["no access control", "root", "principal"])
-def client(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Client:
-    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", 0)
+def client(request: pytest.FixtureRequest) -> Client:
     drive = Drive()
     drive.memory_pool = POOL
     return Client(drive, request.param)
@@ -57,14 +53,14 @@ def fail_one(client: Client, tube: str) -> JobView:
 @pytest.mark.parametrize("pool", [1, POOL, 768 << 20, 12 << 30])
 def test_the_parts_add_up(pool: int) -> None:
     parts = parts_of(pool)
-    assert parts.data + parts.reserve + parts.errors + parts.keys + parts.slots == pool
+    assert parts.objects + parts.errors + parts.keys + parts.slots == pool
     assert parts.data >= pool / 2  # `Accounts.has_ample_room` relies on this.
 
 
 def test_a_full_backlog_can_fail_and_be_purged(client: Client) -> None:
     accounts = client.drive.machine.core.accounts
     jobs, refusal = client.fill(lambda _: PUT)
-    assert type(refusal) is (MemoryShareUsed if client.name == "ann" else MemoryUsed)
+    assert refusal == MemoryUsed()
     before = accounts.object_bytes
     views = [fail_one(client, "t") for _ in range(jobs)]
     assert accounts.object_bytes == before <= PARTS.data
@@ -101,7 +97,7 @@ def test_finished_jobs_take_no_room_from_new_ones(client: Client) -> None:
     for job in range(1, jobs + 1):
         client.send(DeleteJob(job))
     assert client.fill(lambda _: PUT)[0] == jobs
-    assert machine.core.accounts.total <= PARTS.data + PARTS.reserve
+    assert machine.core.accounts.total <= PARTS.objects
     kept = [*machine.jobs.store.finished.by_id]
     assert kept == [*range(kept[0], jobs + 1)] and kept[0] > 1
     assert [memory_use(machine, POOL, ms, bool).finished_kept_ms for ms in (0, HOUR)] == [0, None]
@@ -115,37 +111,20 @@ def test_a_full_reserve_is_reported() -> None:
     assert warning.startswith("new sessions and locks are refused")
 
 
-def test_a_backlog_beyond_the_limit_leaves_the_reserve(client: Client) -> None:
-    """As after a restore into smaller nodes. The jobs are from the time before access control."""
-    drive = client.drive
-    drive.principal, drive.memory_pool = "", 0
-    drive.ask(*[PutJob("t", b"x" * 1_000_000)] * 4)
-    drive.machine, drive.memory_pool = load_checked(drive.machine.dump()), POOL
-    assert client.send(PUT) == MemoryUsed()
-    client.fill(lambda number: AcquireLock(client.session, str(number)))
-    assert 0.45 < drive.machine.core.accounts.by_kind["lock"] / PARTS.reserve <= 1
-    assert isinstance(client.send(ReserveJobs(("t",), session=client.open())), Reserved)
-
-
-def test_workers_of_a_full_backlog_can_put_jobs_into_other_tubes(client: Client) -> None:
-    jobs, _ = client.fill(lambda _: PUT)
-    for job in range(1, jobs + 1):
-        follower = client.send(PutJob("next", b"x" * 200))
-        assert isinstance(follower, JobPut)
-        client.send(Batch((DeleteJob(job), DeleteJob(follower.job))))
-        client.fill(lambda _: PUT)
-    client.fill(lambda number: PutJob(str(number), b""))
-    assert client.drive.machine.core.accounts.object_bytes <= PARTS.data + PARTS.reserve // 2
-
-
-def test_exchanges_leave_half_of_the_reserve(client: Client) -> None:
-    client.fill(lambda _: PUT)
-    larger = PutJob("next", PUT.body * 2)
-    for job in count(1):
-        if not isinstance(client.send(Batch((DeleteJob(job), larger), atomic=True)), Batched):
-            break
-    assert job > 20
-    assert client.drive.machine.core.accounts.object_bytes <= PARTS.data + PARTS.reserve // 2
+def test_a_principal_that_is_refused_is_reported() -> None:
+    """Its backlog is not, unless it has a limit of its own: the whole cluster is then full."""
+    drive = Drive()
+    drive.memory_pool = POOL
+    set_ceiling(drive, "bob", 100_000)
+    Client(drive, "ann").fill(lambda _: OpenSession("s", HOUR, meta=PUT.body))
+    Client(drive, "bob").fill(lambda _: PutJob("t", b"x" * 500))
+    Client(drive, "eve").fill(lambda _: PUT)
+    use = memory_use(drive.machine, POOL, 0, bool)
+    assert [one.partition(" refused")[0] for one in use.warnings] == [
+        'new sessions and locks of "ann" are',
+        'new data of "bob" is',
+    ]
+    assert [*use.shares] == ["bob"]
 
 
 def test_an_expired_token_is_removed_by_cluster_time() -> None:

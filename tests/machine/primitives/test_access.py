@@ -25,6 +25,7 @@ from coterie.api.jobs import (
 )
 from coterie.api.schedules import JobTemplate, SetSchedule, Timing
 from coterie.api.schema.base import Command
+from coterie.machine.kernel.accounts import OBJECT_BYTES
 from tests.machine.drive import Drive, set_steps
 from tests.machine.snapshots import load_checked
 
@@ -74,17 +75,18 @@ def test_roles_and_tokens_can_be_set_read_and_deleted() -> None:
 
 
 def puts(drive: Drive, principal: str) -> int:
-    """Put up to 20 jobs of about 1,000 bytes after a restart, and return how many were accepted."""
+    """Put up to 20 jobs of 2,000 bytes after a restart, and return how many were accepted."""
     drive.machine, drive.principal = load_checked(drive.machine.dump()), principal
-    return sum(isinstance(one, JobPut) for one in drive.ask(*[PutJob("mail", b"x" * 50)] * 20))
+    put = PutJob("mail", b"x" * (2_000 - OBJECT_BYTES["jobs"]))
+    return sum(isinstance(one, JobPut) for one in drive.ask(*[put] * 20))
 
 
 def test_the_lowest_ceiling_of_all_tokens_of_a_principal_applies() -> None:
     drive = Drive()
     drive.ask(
         PutJob("mail", b""),
-        SetRole("small", (), memory_limit=5_500),
-        SetRole("large", (), memory_limit=8_500),
+        SetRole("small", (), memory_limit=12_000),
+        SetRole("large", (), memory_limit=18_500),
         SetToken("a", DIGEST, "ann", ("small", "large")),
         SetToken("b", DIGEST, "ann", ("small",)),
     )
@@ -103,7 +105,7 @@ def test_the_lowest_ceiling_of_all_tokens_of_a_principal_applies() -> None:
 def test_the_ceiling_outlasts_the_last_token() -> None:
     """Schedules put jobs without a token."""
     drive = Drive()
-    drive.ask(PutJob("mail", b""), SetRole("small", (), memory_limit=5_500))
+    drive.ask(PutJob("mail", b""), SetRole("small", (), memory_limit=12_000))
     drive.one(SetToken("a", DIGEST, "ann", ("small",)))
     assert 0 < puts(drive, "ann") < 20
     drive.one(DeleteToken("a"))
@@ -137,7 +139,7 @@ def test_the_deletion_of_a_token_can_pause_schedules_in_steps(
 @pytest.mark.parametrize(("role", "principal"), [("cert:ann", "cert:ann"), ("old", "fronts:old")])
 def test_clients_without_a_stored_token_have_a_ceiling(role: str, principal: str) -> None:
     drive = Drive()
-    drive.ask(PutJob("mail", b""), SetRole(role, (), memory_limit=5_500))
+    drive.ask(PutJob("mail", b""), SetRole(role, (), memory_limit=12_000))
     assert puts(drive, principal) == 5
 
 

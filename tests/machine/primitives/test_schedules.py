@@ -45,6 +45,7 @@ from coterie.api.schedules import (
 from coterie.api.schema.base import InvalidSetting, Outcome, QueueFull
 from coterie.gateway.object_metrics import Reading, late_ms
 from coterie.machine import invariants
+from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.primitives.schedules.records import ScheduleRecord
 from coterie.wire import cbor
 from tests.machine.drive import Drive, set_steps
@@ -212,7 +213,9 @@ class TestSettings:
         )
         drive.principal = "bob"
         used = drive.machine.core.accounts.of("ann").total
-        drive.one(SetRole("reader", (), memory_limit=used + 3_950))  # A tube and one job.
+        tube, job = OBJECT_BYTES["tubes"], OBJECT_BYTES["jobs"]
+        # Data gets 59/64 of the limit.
+        drive.one(SetRole("reader", (), memory_limit=(used + tube + job * 3 // 2) * 64 // 59))
         outcomes = drive.ask(RunSchedule("a"), RunSchedule("a"))
         assert outcomes == [
             ScheduleRan("a", "started", 1),

@@ -1283,8 +1283,8 @@ class MemoryUse(Result, frozen=True, kw_only=True):
     `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own limits, and are
     not part of `used_bytes`. `tubes` has the five largest, as far as the client may read them. `warnings` describe
     refusals that affect only some clients. `finished_kept_ms` is null unless finished jobs had to make room in the last
-    hour; it then is the time for which the last of them had stayed. `shares` has the five largest principals, with the
-    used part of their limits in percent.
+    hour; it then is the time for which the last of them had stayed. `shares` has the five largest principals that have
+    a `memory_limit`, with the used part of their room for data in percent.
     """
 
     used_bytes: int

@@ -47,7 +47,7 @@ export async function roles(reader, { prefix, after }) {
       Role: (row) => row.role,
       Rights: (row) => listed(row.rights),
       "Requests per second": (row) => (row.rate ? number(row.rate) : "no limit"),
-      Memory: (row) => (row.memory_limit ? bytes(row.memory_limit) : "fair share"),
+      Memory: (row) => (row.memory_limit ? bytes(row.memory_limit) : "no limit"),
     }) ?? nothing("custom roles", 'coterie roles set mailer "use jobs/mail"'),
     pager(next),
     hint("The roles admin and reader always exist."),

@@ -26,7 +26,6 @@ from typing import Final
 import msgspec
 from sortedcontainers import SortedList
 
-from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.rooms import JoinRoom
 from coterie.api.schema.base import Command, Outcome, OutcomeDropped
@@ -47,6 +46,9 @@ _NUMBERED: Final = re.compile("(~[^ ]*):([0-9]{1,18})(?::([0-9]{1,9})s)?( .*)?")
 _DATA_SIXTEENTHS: Final = 10
 _ORDINARY_SIXTEENTHS: Final = 13
 _RELEASE_SIXTEENTHS: Final = 15
+
+# A principal with less than this part of a table has only a few keys.
+_FEW_PART: Final = 128
 
 _DATA: Final = frozenset({"jobs", "schedules", "tasks", "tickets", "fifos", "fifo tickets"})
 
@@ -192,7 +194,7 @@ class KeyTable:
         """
         own, used = self._amounts.of.get(principal, 0) - replaced, self.memory - replaced
         # A few keys fit even if others have their shares.
-        has_few = bool(principal) and own < size // limits.ALLOWANCE_PART
+        has_few = bool(principal) and own < size // _FEW_PART
         limit = size * (sixteenths + 1 if replaced or has_few else sixteenths) // 16
         if used >= limit:
             return False

@@ -18,18 +18,35 @@ class Parts(NamedTuple):
 
     Attributes:
         data: the limit of all objects together, for requests that add data, such as jobs.
+        small: further room for small tubes, and for kinds of data of which a principal has as little.
         reserve: further room for sessions, locks, reservations and waits.
         errors: the messages and tracebacks of tasks, and of jobs that are not finished.
         keys, slots: the two tables of `keys.py`.
-        finished: the limit of finished jobs, within `data` and `reserve`.
+        finished: the limit of finished jobs, within `objects`.
     """
 
     data: int
+    small: int
     reserve: int
     errors: int
     keys: int
     slots: int
     finished: int
+
+    @property
+    def objects(self) -> int:
+        """The room of all objects."""
+        return self.data + self.small + self.reserve
+
+    @property
+    def small_tube(self) -> int:
+        """The size up to which a tube is small. A second producer that loops takes only this much of `small`."""
+        return self.small // 4
+
+    @property
+    def prerequisites(self) -> int:
+        """The part of the reserve that the tubes, pools and resources of waiting clients may use."""
+        return self.reserve // 4
 
 
 def parts_of(pool: int) -> Parts:
@@ -43,4 +60,14 @@ def _divide(pool: int, keys_max: int, finished_max: int) -> Parts:
     keys = min(pool // limits.KEYS_PART, keys_max)
     slots = min(keys, limits.SLOTS_MEMORY_MAX)
     finished = min(pool // limits.FINISHED_PART, finished_max)
-    return Parts(pool - reserve - errors - keys - slots, reserve, errors, keys, slots, finished)
+    small = pool // limits.SMALL_PART
+    data = pool - small - reserve - errors - keys - slots
+    return Parts(data, small, reserve, errors, keys, slots, finished)
+
+
+def parts_of_ceiling(size: int) -> Parts:
+    """Divide the `memory_limit` of a role. It is all for objects: errors and finished jobs are extra."""
+    small, reserve = size // limits.SMALL_PART, size // limits.RESERVE_PART
+    data, information = size - small - reserve, size // limits.CEILING_INFORMATION_PART
+    reserve = max(reserve, limits.CEILING_RESERVE_BYTES_MIN)
+    return Parts(data, small, reserve, information, 0, 0, information)

@@ -185,7 +185,8 @@ class Primitive:
         tables: the tables of its snapshot.
         checks: the functions that return a refusal without any change, by type of command, for those that an atomic batch can contain.
         growths: the functions that return the memory that a command needs, by type of command, for those that store data.
-        savings: the functions that return the memory that a command frees, by type of command, for those that remove data to make room for other data.
+        savings: the functions that return the memory that a command frees, by type of command, for those that remove data.
+            They must never return too much: a request that seems not to grow is accepted at any size of the state.
     """
 
     kind: str

@@ -43,7 +43,8 @@ def saving(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
         enough = sum(2 + len(new.data or b"") // OBJECT_BYTES["tasks"] for new in command.tasks)
         # By id: the order of `pool.tasks` differs on a node that has loaded a snapshot.
         removed = (pool.tasks[id] for id in pool.ids if id not in named)
-        total += own_bytes(principal, *islice(removed, enough))
+        # A held task leaves its grant behind, until its worker has stopped it.
+        total += own_bytes(principal, *(one for one in islice(removed, enough) if not one.session))
     return total
 
 

@@ -121,7 +121,6 @@ class Tickets(Primitive):
             ReleaseTicket: Check(target, self._refuse_release, self._steps),
         }
         self.growths = {IssueTicket: self._growth, IssuePermanentTicket: self._growth}
-        self.savings = {IssueTicket: self._taken_over}
         self.tables = tables(self.resources, core.deadlines)
 
     # Commands.
@@ -459,16 +458,6 @@ class Tickets(Primitive):
                 # The issuer holds the ticket as a grant.
                 grant = OBJECT_BYTES[KIND] + text_bytes(command.name + ISSUED + command.ticket)
                 total += OBJECT_BYTES["tickets"] + after + grant
-        return total
-
-    def _taken_over(self, commands: Sequence[IssueTicket], principal: str) -> int:
-        """Return the memory of the grants that a provider's previous session has for these tickets."""
-        total = 0
-        for command in commands:
-            resource = self.resources.get(command.name)
-            ticket = None if resource is None else resource.tickets.get(command.ticket)
-            if ticket and ticket.principal == principal and ticket.issuer != command.session:
-                total += OBJECT_BYTES[KIND]
         return total
 
     def _refuse_issue(self, command: AnyIssue) -> Refusal | None:
