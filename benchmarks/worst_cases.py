@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import count, islice, repeat
 from typing import Any, TypeAlias
 from unittest import mock
@@ -403,14 +404,15 @@ def many_rooms_and_a_full_gate(s: State) -> None:
 # Jobs.
 
 
-def _job(at: int, **options: Any) -> jobs.PutJob:
-    """Return a job with every feature that has an index."""
+def _job(at: int, *, is_packed: bool = False, **options: Any) -> jobs.PutJob:
+    """Return a job with every feature that has an index; or else one that can be packed, with its own shape."""
     return jobs.PutJob(
         "t",
         b"",
         ttr_ms=HOUR,
         key=f"k{at}",
-        group=f"g{at % 1_000}",
+        group=None if is_packed else f"g{at % 1_000}",
+        name=f"n{at}" if is_packed else None,
         keep_ms=HOUR,
         retry=jobs.Retry(1 + at % 2),
         **options,
@@ -465,17 +467,17 @@ def deletes_of_kept_jobs_in_groups(s: State) -> None:
     timers.JOB_DUE,
     timers.FINISHED_JOBS_EXPIRE,
 )
-def a_large_tube(s: State) -> None:
+def a_large_tube(s: State, job: Callable[..., jobs.PutJob] = _job) -> None:
     [session] = s.open()
     ids = [
         one.job
-        for one in s.build(_job(at, at_ms=s.wall_ms + HOUR * (1 + at % 2)) for at in s.range(MANY))
+        for one in s.build(job(at, at_ms=s.wall_ms + HOUR * (1 + at % 2)) for at in s.range(MANY))
     ]
     rest = iter(ids)
     s.send(map(jobs.KickJob, rest))
     s.send(map(jobs.CancelJob, rest))
     s.send(jobs.CancelKey("t", f"k{id - 1}") for id in rest)
-    s.send(_job(id - 1, replace=True) for id in rest)
+    s.send(job(id - 1, replace=True) for id in rest)
     s.send(jobs.ReserveJob(id, session) for id in rest)
     reserved = s.build(jobs.ReserveJob(id, session) for id in islice(rest, len(ids) // 2))
     held = ((one.reservation.job, one.reservation.token) for one in reserved)
@@ -485,7 +487,7 @@ def a_large_tube(s: State) -> None:
     s.send(jobs.ReleaseJob(*one, error=ERROR) for one in held)
     s.send(jobs.FailJob(*one, error=ERROR, force=one[0] % 2 == 0) for one in held)
     s.batches(jobs.ReleaseJob(*one, error=Failure("E")) for one in held)
-    s.batches(map(_job, count(MANY)))
+    s.batches(map(job, count(MANY)))
     s.send([jobs.KickTube("t", MANY)])
     s.send([sessions.CloseSession(session)])
     s.wait("dates pass", 0, HOUR + limits.JOB_DATE_MARGIN_MS)
@@ -513,17 +515,29 @@ def waits_for_many_tubes(s: State) -> None:
 
 
 @case()
-def failed_jobs_with_taken_keys(s: State) -> None:
+def failed_jobs_with_taken_keys(s: State, job: Callable[..., jobs.PutJob] = _job) -> None:
     numbers = s.range(MANY)
     for _ in range(2):
-        puts = s.build(_job(at) for at in numbers)
+        puts = s.build(job(at) for at in numbers)
         s.build(jobs.FailJob(put.job, 0, force=True) for put in puts)
-    s.build(_job(at) for at in numbers[::2])
-    s.send(_job(at, at_ms=LONG) for at in numbers[1::4])
+    s.build(job(at) for at in numbers[::2])
+    s.send(job(at, at_ms=LONG) for at in numbers[1::4])
     s.send([jobs.RetryJobs("t", "failed", tuple(put.job for put in puts[: limits.JOB_IDS_MAX]))])
     s.send([jobs.KickTube("t", MANY)])
     s.build([jobs.RetryJobs("t")] * (1 + len(numbers) // 50))
     s.send(repeat(jobs.RetryJobs("t")), "with only blocked jobs")
+
+
+@case()
+def a_large_tube_of_packed_jobs(s: State) -> None:
+    with mock.patch.object(limits, "UNPACKED_JOBS_MAX", 0):
+        a_large_tube(s, partial(_job, is_packed=True))
+
+
+@case()
+def packed_failed_jobs_with_taken_keys(s: State) -> None:
+    with mock.patch.object(limits, "UNPACKED_JOBS_MAX", 0):
+        failed_jobs_with_taken_keys(s, partial(_job, is_packed=True))
 
 
 @case()

@@ -306,7 +306,7 @@ class App:
 
     def _collect_old(self) -> None:
         if not self._node.health.has_two_states:
-            self._collector.collect_old(self._node.machine.counts().objects)
+            self._collector.collect_old(self._node.machine.objects)
 
     def _measure(self) -> None:
         counters = self._node.counters

@@ -24,6 +24,7 @@ NOT_REPLICATED = {
     "Access": {"revision"},
     # A cache.
     "Amounts": {"_heap"},
+    "JobTable": {"_last_read", "_pool", "_room"},
 }
 """Attributes that may differ after a snapshot, by class. All others are compared."""
 
@@ -47,6 +48,8 @@ NORMALIZED: dict[str, Callable[[Any], object]] = {
         for principal, keys in memory._by_principal.items()
     },
     "Resource.sweep": lambda resource: resource.is_swept and resource.sweep,
+    # Pages end at other places.
+    **dict.fromkeys(("Numbers", "JobQueue", "Keys", "Records"), lambda pages: [*pages.dump()]),
     "set": lambda tickets: sorted(tickets, key=attrgetter("order")),
     "frozenset": sorted,
 }

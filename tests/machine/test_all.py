@@ -327,6 +327,7 @@ LOW_LIMITS = {
     "HOLDS_KEPT_MAX": 3,
     "ROOMS_MAX": 1,
     "JOBS_MAX": 8,
+    "UNPACKED_JOBS_MAX": 3,
     "TUBES_MAX": 3,
     "WAITERS_PER_TUBE_MAX": 2,
     "RESERVED_BYTES_MAX": 3,

@@ -171,7 +171,7 @@ def test_memory_that_the_allocator_keeps_refuses_nothing(make: Make, principal: 
     nodes.run(2.0)
     nodes["c"].submit(PUT, (ask := Ask("c")).take, principal=principal)
     nodes.answer(ask)
-    assert nodes["c"].pools()["memory-bytes"].limit == 500 * MB
+    assert nodes["c"].pools()["memory-bytes"].limit // MB == 476
 
 
 def test_a_full_cluster_names_its_tubes_and_a_purge_helps_at_once(make: Make) -> None:
@@ -183,7 +183,7 @@ def test_a_full_cluster_names_its_tubes_and_a_purge_helps_at_once(make: Make) ->
         nodes.submit("b", large)
     for error in asks[-1].error, before_the_log.value:
         assert type(error) is errors.MemoryFull
-        assert '(jobs: 2.1 MiB); largest tubes: "mail" 2.1 MiB; start workers' in error.detail
+        assert '(jobs: 2.0 MiB); largest tubes: "mail" 2.0 MiB; start workers' in error.detail
     with pytest.raises(errors.MemoryFull) as of_a_tenant:
         nodes["b"].submit(large, Ask("b").take, principal="ann")
     assert of_a_tenant.value.detail == nodes["b"].status().why_full

@@ -66,6 +66,7 @@ def run(seed: int, focus: type[Command] | None = None) -> list[tuple[Command, Ou
     small = {name: value for name, value in SMALL_LIMITS.items() if seed % 2 and rng.random() < 0.4}
     if seed % 3 == 2:
         small["STEPS_PER_ENTRY"] = rng.choice([3, 40, 100, 200])
+    small["UNPACKED_JOBS_MAX"] = rng.choice([0, 3, limits.UNPACKED_JOBS_MAX])
     try:
         with other_limits(small):
             return list(_play(rng, focus))

@@ -15,6 +15,8 @@ from coterie.api.schema.operations import Body
 
 TIME_TO_RUN_EXCEEDED: Final = "time_to_run_exceeded"
 SESSION_EXPIRED: Final = "session_expired"
+TYPE_NOT_STORED: Final = "type_not_stored"
+"""Replaces a new type of errors for which there is no memory."""
 
 MESSAGES: Final = {
     TIME_TO_RUN_EXCEEDED: "not finished within its time-to-run; its worker may have died",

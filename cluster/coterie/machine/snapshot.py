@@ -410,6 +410,8 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> tuple[Head, list
         ) from None
     except ZeroDivisionError as error:
         raise ValueError("invalid snapshot: a record has an interval of 0") from error
+    except OverflowError as error:
+        raise ValueError(f"invalid snapshot: a time or an id is too large: {error}") from error
     except TypeError as error:
         # Timers and queues compare their objects if the numbers that order them are equal.
         raise ValueError(f"invalid snapshot: a record is repeated: {error}") from error

@@ -28,7 +28,7 @@ from coterie.wire.frames import Storage
 logger = logging.getLogger(__name__)
 
 MEMORY_MIN = 128 << 20
-"""The smallest `memory_max`. Its pool has room for about 20,000 small jobs."""
+"""The smallest `memory_max`. Its pool has room for about 75,000 small jobs."""
 
 PROCESS_BYTES = 64 << 20
 """Memory of a node without state, log and clients."""

@@ -120,6 +120,7 @@ class _Jobs:
     """Converts the records and outcomes of jobs in place.
 
     Jobs had only cluster times. Their wall times are too late by the time for which the cluster had no leader since then.
+    The loader derives their shapes and indexes, and packs them.
 
     Attributes:
         now_ms, wall_ms: the cluster time and the wall time of the backup.
@@ -134,9 +135,10 @@ class _Jobs:
         """Convert a record if it belongs to jobs."""
         if kind == "tubes":
             group_limit, rate, keep_ms, turn, starts, throttled_ms = record[8:14]
-            retry, served, failed_blocks_group, *rest = record[14:]
+            retry, served, failed_blocks_group, yields_until_ms, outcomes = record[14:]
             settings = [group_limit, rate, keep_ms, retry, failed_blocks_group]
-            record[8:] = settings, turn, starts, throttled_ms, served, *rest
+            health = [outcomes, 0, 0, 0]
+            record[8:] = settings, turn, starts, throttled_ms, served, yields_until_ms, health
         elif kind == "jobs":
             self._convert_job(record)
         elif kind == "finished jobs":

@@ -216,6 +216,8 @@ def simulate(plan: Plan, *, trace: Trace | None = None) -> Result:
         patch.object(limits, "STEPS_PER_ENTRY", rng.choice((3, 45, 90)))
         if plan.tiny_budget
         else contextlib.nullcontext(),
+        # No run has enough jobs for the real limit.
+        patch.object(limits, "UNPACKED_JOBS_MAX", rng.choice((0, 3, limits.UNPACKED_JOBS_MAX))),
     ):
         return _simulate(plan, trace or Trace())
 

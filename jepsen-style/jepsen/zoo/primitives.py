@@ -313,7 +313,7 @@ def _failed_dropped() -> Off:
     def careless(self: JobStore, job: Job, reservation: Reservation | None) -> None:
         give_up(self, job, reservation)
         self.dequeue(job)
-        del self.jobs[job.id]
+        del self.jobs.objects[job.id]
 
     return replaced(JobStore, give_up=careless)
 

@@ -341,7 +341,7 @@ EXCHANGES: dict[str, Command] = {
     "shrink a task": PutTasks("p", (NewTask("old", b""), NewTask("new"))),
     "replace a job": PutJob("t", DATA, key="k", replace=True),
     "delete and put": Batch((DeleteJob(1), PutJob("t", DATA)), atomic=True),
-    "put into a new tube": Batch((DeleteJob(1), PutJob("next", b"x" * 1_000)), atomic=True),
+    "put into a new tube": Batch((DeleteJob(1), PutJob("next", b"")), atomic=True),
     "put and cancel": Batch((PutJob("t", DATA), CancelJob(1)), atomic=True),
     "finish and put": Batch(
         (FinishTasks(None, "p", (("old", None),)), PutJob("t", DATA[:3_000])), atomic=True
@@ -527,11 +527,9 @@ def test_keys_get_an_eighth_of_the_pool(drive: Drive) -> None:
         ("SEMAPHORES_MAX", "semaphores"),
         ("PARKED_MAX", "waits"),
         ("RESOURCES_MAX", "resources"),
-        ("TICKET_DATA_BYTES_TOTAL_MAX", "tickets"),
         ("FIFO_TICKETS_MAX", "fifo tickets"),
         ("ROOMS_MAX", "rooms"),
         ("JOBS_MAX", "jobs"),
-        ("JOB_BYTES_MAX", "jobs"),
         ("TUBES_MAX", "tubes"),
         ("POOLS_MAX", "pools"),
         ("TASKS_MAX", "tasks"),
@@ -541,7 +539,8 @@ def test_limits_are_shared(
     limit: str, flood: str, drive: Drive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Root can use the rest."""
-    monkeypatch.setattr(limits, limit, most := 4_000 if "BYTES" in limit else 80)
+    monkeypatch.setattr(limits, limit, most := 80)
+    drive.memory_pool = 0  # No job is packed.
     drive.ask(SetSemaphore("closed", 0), CreateFifo("f", HOUR, HOUR, HOUR, HOUR))
     numbers, found = count(), []
     for client in [Client(drive, name) for name in ("ann", "bob", "root")]:

@@ -53,7 +53,7 @@ def fail_one(client: Client, tube: str) -> JobView:
 @pytest.mark.parametrize("pool", [1, POOL, 768 << 20, 12 << 30])
 def test_the_parts_add_up(pool: int) -> None:
     parts = parts_of(pool)
-    assert parts.objects + parts.errors + parts.keys + parts.slots == pool
+    assert parts.objects + parts.errors + parts.keys + parts.slots + parts.unpacked == pool
     assert parts.data >= pool / 2  # `Accounts.has_ample_room` relies on this.
 
 
@@ -63,8 +63,8 @@ def test_a_full_backlog_can_fail_and_be_purged(client: Client) -> None:
     assert refusal == MemoryUsed()
     before = accounts.object_bytes
     views = [fail_one(client, "t") for _ in range(jobs)]
-    assert accounts.object_bytes == before <= PARTS.data
-    assert accounts.total - before <= PARTS.errors
+    assert accounts.object_bytes <= before <= PARTS.data
+    assert accounts.total - accounts.object_bytes <= PARTS.errors
     stored = [(len(one.last_error.message), one.traceback) for one in views if one.last_error]
     assert [*dict.fromkeys(stored)] == [(1_000, "t" * 4_000), (200, SHORTENED), (0, SHORTENED)]
     assert isinstance(client.send(AcquireLock(client.open(), "l")), LockGranted)

@@ -73,8 +73,8 @@ class TestTheLimitHolds:
         Client(drive, "root").fill(lambda _: SESSION)
         assert PARTS.objects - 2 * len(BODY) < accounts.object_bytes <= PARTS.objects
 
-    def test_a_container_of_2_gib_has_500_mib_for_one_tube(self) -> None:
-        assert parts_of(pool_of(1 << 30, 64 << 20)).data == 500 << 20
+    def test_a_container_of_2_gib_has_476_mib_for_one_tube(self) -> None:
+        assert parts_of(pool_of(1 << 30, 64 << 20)).data >> 20 == 476
 
     @pytest.mark.parametrize("pool", [POOL, POOL // 4], ids=["full", "lowered"])
     def test_only_growth_is_refused(self, drive: Drive, pool: int) -> None:

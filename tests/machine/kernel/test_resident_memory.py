@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import pickle
+import random
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -14,7 +16,16 @@ from msgspec.structs import replace
 from coterie.api import limits
 from coterie.api.access import SetToken
 from coterie.api.failures import Failure
-from coterie.api.jobs import DeleteJob, PutJob, ReleaseJob, Reserved, ReserveJobs
+from coterie.api.jobs import (
+    DeleteJob,
+    FailJob,
+    OneReserved,
+    PutJob,
+    ReleaseJob,
+    Reserved,
+    ReserveJob,
+    ReserveJobs,
+)
 from coterie.api.locks import AcquireLock
 from coterie.api.schema.base import Command, Outcome, Refusal
 from coterie.api.tasks import PutTasks, ReleaseTasks, Work
@@ -27,6 +38,7 @@ from tests.machine.kernel.test_accounts import FLOODS, HOUR, Client, new_tasks, 
 
 STATE_BYTES = 20 << 20
 WALL_MS = 1_800_000_000_000
+STEPS = "new", "each job replaced twice", "all jobs failed"
 ERROR = Failure("requests.exceptions.ConnectionError")
 
 
@@ -70,6 +82,7 @@ def failed_tasks(client: Client, number: int) -> Command:
 
 KINDS: dict[str, Callable[[Client, int], Command]] = FLOODS | {
     "jobs with a date": lambda c, n: replace(full_job(n), at_ms=WALL_MS + HOUR + n),
+    "failed jobs with their own names": lambda c, n: failed(c, PutJob("t", b"", name=f"name-{n}")),
     "large jobs": lambda c, n: PutJob("t", b"%50000d" % n),
     "failed jobs": lambda c, n: failed(c, PutJob("t", b"%20d" % n)),
     "failed jobs with keys": lambda c, n: failed(c, full_job(n)),
@@ -120,3 +133,58 @@ def test_counted_bytes_cover_the_resident_memory(kind: str) -> None:
     )
     # The allocator takes a MiB at a time, and keeps some of the buffers of the loader.
     assert 0.3 * counted < max(built, loaded) < counted + (2 << 20)
+
+
+def measure_backlog(body_bytes: int) -> list[int]:
+    """Return the number of jobs, and then counted and resident bytes: when new, replaced, and failed."""
+    patch = pytest.MonkeyPatch()
+    patch.setattr(limits, "EVENTS_KEPT_MAX", 0)
+    patch.setattr(limits, "UNPACKED_JOBS_MAX", 0)
+    drive, rng = Drive(), random.Random(0)
+    machine, drive.wall_ms, drive.principal = drive.machine, WALL_MS, "billing"
+    # The errors of most jobs find no room, as in a full cluster.
+    drive.memory_pool = 3 * STATE_BYTES
+    # As in a cluster that has run for a year.
+    drive.at(10_000 * HOUR)
+    machine.jobs.skip_ids(2**50)
+    total, before = STATE_BYTES // (body_bytes + 200), _resident()
+    figures = [total]
+
+    def send(commands: Iterator[Command]) -> None:
+        while some := tuple(islice(commands, 50)):
+            drive.wall_ms += 7
+            ack = drive.seqs.get(("n1", 1), 0)
+            outcomes = drive.ask(*some, ack=ack, now_ms=machine.now_ms + 7)
+            assert not any(isinstance(one, Refusal) for one in outcomes), outcomes
+
+    def reminder(number: int) -> PutJob:
+        at_ms = WALL_MS + HOUR + rng.randrange(1_000 * HOUR)
+        body, key = bytes(body_bytes), f"reminder-{number:07}"
+        return PutJob("mail", body, key=key, name="shop.remind", at_ms=at_ms, replace=True)
+
+    def failures() -> Iterator[Command]:
+        for number in rng.sample(range(total), total):
+            id = machine.jobs.views.id_of("mail", f"reminder-{number:07}") or 0
+            reserved = drive.one(ReserveJob(id), ack=drive.seqs["n1", 1])
+            assert isinstance(reserved, OneReserved)
+            yield FailJob(id, reserved.reservation.token, error=ERROR)
+
+    replacements = (reminder(rng.randrange(total)) for _ in range(2 * total))
+    for commands in map(reminder, range(total)), replacements, failures():
+        send(commands)
+        figures += machine.bytes_max, _resident() - before
+    return figures
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("body_bytes", [64, 1_024, limits.PACKED_BODY_BYTES_MAX])
+def test_counted_bytes_cover_a_packed_backlog_after_changes(body_bytes: int) -> None:
+    code = f"from {__name__} import measure_backlog; print(*measure_backlog({body_bytes}))"
+    output = subprocess.check_output([sys.executable, "-c", code], cwd=Path(__file__).parents[3])
+    total, *figures = map(int, output.split())
+    steps = [*zip(STEPS, figures[::2], figures[1::2], strict=True)]
+    for step, counted, resident in steps:
+        print(f"{step}: {counted // total} bytes counted, {resident // total} resident")
+    for _, counted, resident in steps:
+        assert 0.7 * counted < resident < counted + (3 << 20)

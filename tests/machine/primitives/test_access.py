@@ -25,7 +25,6 @@ from coterie.api.jobs import (
 )
 from coterie.api.schedules import JobTemplate, SetSchedule, Timing
 from coterie.api.schema.base import Command
-from coterie.machine.kernel.accounts import OBJECT_BYTES
 from tests.machine.drive import Drive, set_steps
 from tests.machine.snapshots import load_checked
 
@@ -75,9 +74,9 @@ def test_roles_and_tokens_can_be_set_read_and_deleted() -> None:
 
 
 def puts(drive: Drive, principal: str) -> int:
-    """Put up to 20 jobs of 2,000 bytes after a restart, and return how many were accepted."""
+    """Put up to 20 jobs of about 20,000 bytes after a restart, and return how many were accepted."""
     drive.machine, drive.principal = load_checked(drive.machine.dump()), principal
-    put = PutJob("mail", b"x" * (2_000 - OBJECT_BYTES["jobs"]))
+    put = PutJob("mail", b"x" * 17_600)
     return sum(isinstance(one, JobPut) for one in drive.ask(*[put] * 20))
 
 
@@ -85,15 +84,15 @@ def test_the_lowest_ceiling_of_all_tokens_of_a_principal_applies() -> None:
     drive = Drive()
     drive.ask(
         PutJob("mail", b""),
-        SetRole("small", (), memory_limit=12_000),
-        SetRole("large", (), memory_limit=18_500),
+        SetRole("small", (), memory_limit=120_000),
+        SetRole("large", (), memory_limit=185_000),
         SetToken("a", DIGEST, "ann", ("small", "large")),
         SetToken("b", DIGEST, "ann", ("small",)),
     )
     assert (puts(drive, "ann"), puts(drive, "small")) == (5, 20)
     for change, more in (
         (DeleteToken("b"), 0),
-        (SetToken("a", DIGEST, "ann", ("large",)), 3),
+        (SetToken("a", DIGEST, "ann", ("large",)), 4),
         (DeleteRole("large"), 20),
     ):
         drive.one(change)
@@ -105,7 +104,7 @@ def test_the_lowest_ceiling_of_all_tokens_of_a_principal_applies() -> None:
 def test_the_ceiling_outlasts_the_last_token() -> None:
     """Schedules put jobs without a token."""
     drive = Drive()
-    drive.ask(PutJob("mail", b""), SetRole("small", (), memory_limit=12_000))
+    drive.ask(PutJob("mail", b""), SetRole("small", (), memory_limit=120_000))
     drive.one(SetToken("a", DIGEST, "ann", ("small",)))
     assert 0 < puts(drive, "ann") < 20
     drive.one(DeleteToken("a"))
@@ -139,13 +138,13 @@ def test_the_deletion_of_a_token_can_pause_schedules_in_steps(
 @pytest.mark.parametrize(("role", "principal"), [("cert:ann", "cert:ann"), ("old", "fronts:old")])
 def test_clients_without_a_stored_token_have_a_ceiling(role: str, principal: str) -> None:
     drive = Drive()
-    drive.ask(PutJob("mail", b""), SetRole(role, (), memory_limit=12_000))
+    drive.ask(PutJob("mail", b""), SetRole(role, (), memory_limit=120_000))
     assert puts(drive, principal) == 5
 
 
 def test_kept_results_leave_room_below_a_ceiling() -> None:
     drive = Drive()
-    drive.one(SetRole("cert:ann", (), memory_limit=100_000))
+    drive.one(SetRole("cert:ann", (), memory_limit=1_000_000))
     drive.principal = "cert:ann"
     drive.ask(*[PutJob("mail", b"", keep_ms=60_000)] * 50)
     for job in drive.one(ReserveJobs(("mail",), limit=50)).jobs:

@@ -47,6 +47,7 @@ from coterie.api.jobs import (
 )
 from coterie.api.schema.base import Abandon, Command, Outcome
 from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOpened
+from coterie.machine.kernel import packed
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands
@@ -284,10 +285,20 @@ def short_ttrs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+def packing(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A third of the walks pack all jobs, and a third most of them, into tiny pages. The model knows nothing of this."""
+    if number % 3 < 2:
+        monkeypatch.setattr(limits, "UNPACKED_JOBS_MAX", 3 * (number % 3))
+        monkeypatch.setattr(packed, "NUMBERS_PER_PAGE", 2)
+        monkeypatch.setattr(packed, "RECORD_BYTES_PER_PAGE", 100)
+
+
+@pytest.fixture
+def low_limits(number: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Limits so low that walks run into them."""
+    if number % 3 == 2:
+        monkeypatch.setattr(limits, "JOBS_MAX", 8)  # It does not count packed jobs.
     for name, limit in (
-        ("JOBS_MAX", 8),
         ("JOB_BYTES_MAX", 200),
         ("TUBES_MAX", 2),
         ("WAITERS_PER_TUBE_MAX", 2),
@@ -330,6 +341,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
     assert machine.next_wall_ms() == model.next_wall_ms()
 
 
+@pytest.mark.usefixtures("packing")
 @pytest.mark.parametrize("kind", [Walk, DyingWalk])
 @pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_jobs_behave_like_the_model(number: int, seed: int, kind: type[Walk]) -> None:
@@ -346,7 +358,7 @@ def test_jobs_behave_like_the_model(number: int, seed: int, kind: type[Walk]) ->
         walk.read(responses)
 
 
-@pytest.mark.usefixtures("low_limits")
+@pytest.mark.usefixtures("low_limits", "packing")
 @pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> None:
     """Also when the machine is loaded from a snapshot after every entry."""
@@ -361,6 +373,7 @@ def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> Non
         look_the_same(machine, model)
 
 
+@pytest.mark.usefixtures("packing")
 @pytest.mark.parametrize("kind", [Walk, DyingWalk])
 @pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_a_loaded_machine_behaves_like_the_original(

@@ -70,7 +70,7 @@ class TestGroups:
         drive.one(put(group="new"))
         store = drive.machine.jobs.store
         for id in range(52, 501):
-            del store.jobs[id]
+            del store.jobs.objects[id]
         groups = store.groups_of(store.tubes["mail"])
         new = groups["new"]
         groups.clear()

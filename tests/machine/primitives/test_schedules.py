@@ -214,8 +214,10 @@ class TestSettings:
         drive.principal = "bob"
         used = drive.machine.core.accounts.of("ann").total
         tube, job = OBJECT_BYTES["tubes"], OBJECT_BYTES["jobs"]
+        shape = drive.machine.jobs.store.shapes.growth(("", "ann", None, ""))
         # Data gets 59/64 of the limit.
-        drive.one(SetRole("reader", (), memory_limit=(used + tube + job * 3 // 2) * 64 // 59))
+        limit = (used + tube + shape + job * 3 // 2) * 64 // 59
+        drive.one(SetRole("reader", (), memory_limit=limit))
         outcomes = drive.ask(RunSchedule("a"), RunSchedule("a"))
         assert outcomes == [
             ScheduleRan("a", "started", 1),

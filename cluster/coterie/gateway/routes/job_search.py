@@ -84,6 +84,7 @@ def _candidates(
             )
         for job in jobs:
             steps, matches = _examine(job, query) if is_in(job, states) else (1, False)
+            steps += views.steps_to_read(job)
             yield f"{index}_{job.entry:x}", steps, job if matches else None
 
 

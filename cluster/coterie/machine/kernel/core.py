@@ -183,16 +183,11 @@ class Core:
         Args:
             kind: the kind as in `accounts.OBJECT_BYTES`.
             what: see `QueueFull`.
-            total: number of such objects in the cluster.
+            total: number of such objects in the cluster. It can leave out some of the kind, such as packed jobs.
         """
-        own = self.accounts.of(self.principal).numbers[kind]
-        return _beyond(what, limit, total, more, self.limited, own)
-
-    def too_large(
-        self, kind: str, what: str, limit: int, total: int, more: int
-    ) -> QueueFull | None:
-        """Like `too_many`, for the bytes of their data."""
-        own = self.accounts.of(self.principal).data_bytes[kind]
+        if 2 * (total + more) <= limit:
+            return None
+        own = min(self.accounts.of(self.principal).numbers[kind], total)
         return _beyond(what, limit, total, more, self.limited, own)
 
     def no_room_for(self, command: Command) -> Refusal | None:

@@ -22,6 +22,7 @@ class Parts(NamedTuple):
         reserve: further room for sessions, locks, reservations and waits.
         errors: the messages and tracebacks of tasks, and of jobs that are not finished.
         keys, slots: the two tables of `keys.py`.
+        unpacked: the further memory of jobs that stay objects to save time; see `primitives/jobs/table.py`.
         finished: the limit of finished jobs, within `objects`.
     """
 
@@ -31,6 +32,7 @@ class Parts(NamedTuple):
     errors: int
     keys: int
     slots: int
+    unpacked: int
     finished: int
 
     @property
@@ -51,18 +53,23 @@ class Parts(NamedTuple):
 
 def parts_of(pool: int) -> Parts:
     """Divide a pool of this many bytes; 0: there is no limit."""
-    return _divide(pool or _UNLIMITED, limits.KEYS_MEMORY_MAX, limits.FINISHED_BYTES_MAX)
+    return _divide(
+        pool or _UNLIMITED,
+        limits.KEYS_MEMORY_MAX,
+        limits.FINISHED_BYTES_MAX,
+        limits.UNPACKED_JOBS_MAX,
+    )
 
 
 @lru_cache(maxsize=4)
-def _divide(pool: int, keys_max: int, finished_max: int) -> Parts:
+def _divide(pool: int, keys_max: int, finished_max: int, unpacked_max: int) -> Parts:
     reserve, errors = pool // limits.RESERVE_PART, pool // limits.ERRORS_PART
     keys = min(pool // limits.KEYS_PART, keys_max)
     slots = min(keys, limits.SLOTS_MEMORY_MAX)
     finished = min(pool // limits.FINISHED_PART, finished_max)
-    small = pool // limits.SMALL_PART
-    data = pool - small - reserve - errors - keys - slots
-    return Parts(data, small, reserve, errors, keys, slots, finished)
+    unpacked = min(pool // limits.UNPACKED_PART, unpacked_max * limits.UNPACKED_JOB_BYTES)
+    others = pool // limits.SMALL_PART, reserve, errors, keys, slots, unpacked
+    return Parts(pool - sum(others), *others, finished)
 
 
 def parts_of_ceiling(size: int) -> Parts:
@@ -70,4 +77,4 @@ def parts_of_ceiling(size: int) -> Parts:
     small, reserve = size // limits.SMALL_PART, size // limits.RESERVE_PART
     data, information = size - small - reserve, size // limits.CEILING_INFORMATION_PART
     reserve = max(reserve, limits.CEILING_RESERVE_BYTES_MIN)
-    return Parts(data, small, reserve, information, 0, 0, information)
+    return Parts(data, small, reserve, information, 0, 0, 0, information)

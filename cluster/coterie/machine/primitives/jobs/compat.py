@@ -40,12 +40,12 @@ def first_free_id(tube: Tube, id: int, core: Core) -> int:
     A tube can have millions of such keys in a row. So after a few, the search jumps in a way that a client
     cannot foresee.
     """
-    keys, near = tube.keys or {}, id + 16
-    while str(id) in keys:
+    keys, near = len(tube.keys) + tube.packed_keys.size, id + 16
+    while tube.job_of(str(id)) is not None:
         core.budget.spend(1)
         id += 1
         if id > near:
-            id += crc32(b"%d %d %d" % (id, core.now_ms, core.wall_ms)) % len(keys)
+            id += crc32(b"%d %d %d" % (id, core.now_ms, core.wall_ms)) % keys
     return id
 
 

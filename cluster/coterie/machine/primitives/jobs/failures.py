@@ -22,10 +22,11 @@ from zlib import crc32
 from msgspec.structs import replace
 
 from coterie.api import limits
-from coterie.api.failures import LastError
+from coterie.api.failures import TYPE_NOT_STORED, LastError
 from coterie.api.jobs import DEFAULT_RETRY
 from coterie.machine.kernel.sizes import error_bytes, without_texts
-from coterie.machine.primitives.jobs.tubes import SUSPECT_DEATHS, Job, Reservation, Tube
+from coterie.machine.primitives.jobs.shapes import Shapes
+from coterie.machine.primitives.jobs.tubes import SUSPECT_DEATHS, Job, Reservation
 from coterie.shares import share
 
 DEATHS_MAX: Final = SUSPECT_DEATHS + 4
@@ -95,18 +96,25 @@ def is_exhausted(job: Job, reservation: Reservation) -> bool:
 
 
 def storable(
-    error: LastError, traceback: str | None, tube: Tube, room: int
+    error: LastError, traceback: str | None, job: Job, shapes: Shapes, room: int
 ) -> tuple[LastError, str | None]:
     """Return an error and its traceback as a job stores them, given the free bytes for errors.
 
     A tube gets its share of these, so that the errors of other tubes stay whole. The first half of the share is for
-    whole errors, and the second half for the beginnings of many more messages.
+    whole errors, and the second half for the beginnings of many more messages. Another half is only for new types,
+    each of which needs a shape.
     """
-    used = tube.job_error_bytes
-    limit = share(used, room)
-    if used + error_bytes(error, traceback) <= limit // 2:
+
+    def used_with(kept: LastError, traceback: str | None = None) -> int:
+        new_shape = shapes.growth((job.tube.name, job.principal, job.name, kept.type))
+        return job.tube.job_error_bytes + new_shape + error_bytes(kept, traceback)
+
+    limit = share(job.tube.job_error_bytes, room)
+    if used_with(error, traceback) <= limit // 2:
         return error, traceback
     short = replace(error, message=error.message[: limits.SHORT_ERROR_MESSAGE_LENGTH])
-    if used + error_bytes(short) > limit:
+    if used_with(short) > limit:
         short = without_texts(error)
+        if used_with(short) > max(job.tube.job_error_bytes, limit + limit // 2):
+            short = replace(short, type=TYPE_NOT_STORED)
     return short, None if short == error and traceback is None else ""

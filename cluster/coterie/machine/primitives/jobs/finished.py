@@ -23,11 +23,13 @@ from coterie.machine.kernel.deadlines import FINISHED_JOBS_EXPIRE
 from coterie.machine.kernel.primitive import Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sizes import text_bytes
-from coterie.machine.primitives.jobs.indexes import FormerKeys
-from coterie.machine.primitives.jobs.tubes import ID_BITS, ID_MASK, KEY_BYTES, Job, JobCounters
+from coterie.machine.primitives.jobs.tubes import ID_BITS, ID_MASK, Job, JobCounters
 
 _TRIM = "finished jobs"
 """The kind of the clean-up that removes the oldest jobs."""
+
+_KEY_BYTES = 160
+"""Memory of a key without its characters, and of its job in `FormerKeys`."""
 
 
 class FinishedJob(Record, gc=False):
@@ -65,7 +67,7 @@ class FinishedJob(Record, gc=False):
         size = len(self.body) + len(self.result or b"")
         size += text_bytes(self.tube, self.key, self.group, self.name)
         if self.key is not None:
-            size += KEY_BYTES
+            size += _KEY_BYTES
         return size if self.history is None else size + self.history.error_bytes
 
     @property
@@ -87,6 +89,23 @@ class ExpiryTimer:
 
     def __lt__(self, other: ExpiryTimer) -> bool:
         return False
+
+
+class FormerKeys:
+    """Jobs by the key that they have freed. Several jobs of a tube can have had the same key."""
+
+    def __init__(self) -> None:
+        self._entries: SortedList[tuple[str, str, int]] = SortedList()
+
+    def count(self, tube: str, key: str | None, id: int, sign: int) -> None:
+        """Add (1) or remove (-1) a job, if it has a key."""
+        if key is not None:
+            (self._entries.add if sign > 0 else self._entries.remove)((tube, key, id))
+
+    def newest(self, tube: str, key: str) -> int | None:
+        """Return the highest id of the jobs that had a key."""
+        found = self._entries.irange((tube, key), (tube, key, ID_MASK), reverse=True)
+        return next((id for _, _, id in found), None)
 
 
 class FinishedJobs:

@@ -1,101 +1,82 @@
-"""Indexes that find jobs by their failure or by their former key, without a search through a tube."""
+"""Indexes that find failed jobs by their error or by their former key, without a search through a tube.
+
+`Tube.failed_keys` has the failed jobs that had a key; several can have had the same one.
+
+A retry must get past any number of jobs whose key is taken, and know when it is done. So `Tube.retriable` has only the
+failed jobs without a key, and for each free key the newest job that had it, which will take the key from the others.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from itertools import groupby, takewhile
+from typing import TypeAlias
 
-from sortedcontainers import SortedList
+from sortedcontainers import SortedDict
 
-from coterie.machine.primitives.jobs.tubes import FAILED, ID_BITS, ID_MASK, Job, Tube
+from coterie.machine.kernel.packed import Numbers
+from coterie.machine.primitives.jobs.tubes import FAILED, RETRYING, Job, Tube
+
+FailureKey: TypeAlias = tuple[str, str, str, int]
+"""Tube, name, error type and state."""
+
+
+def key_of_failure(job: Job) -> FailureKey:
+    """Return the group of a failed or retrying job."""
+    return job.tube.name, job.name or "", job.error_type, job.state
 
 
 class FailureIndex:
-    """The failed and retrying jobs, by tube, name and error type."""
+    """The failed and retrying jobs, by tube, name and error type.
+
+    Attributes:
+        ids: the groups that have jobs.
+    """
 
     def __init__(self) -> None:
-        # These three, the state, and the id.
-        self._entries: SortedList[tuple[str, str, str, int, int]] = SortedList()
+        self.ids: SortedDict[FailureKey, Numbers] = SortedDict()
+
+    def ids_of(self, key: FailureKey) -> Numbers:
+        """Return the ids of a group, to be changed."""
+        ids: Numbers | None = self.ids.get(key)
+        if ids is None:
+            ids = self.ids[key] = Numbers(8)
+        return ids
 
     def count(self, job: Job, sign: int) -> None:
         """Add (1) or remove (-1) a job."""
-        change = self._entries.add if sign > 0 else self._entries.remove
-        change((job.tube.name, job.name or "", job.error_type, job.state, job.id))
+        ids = self.ids_of(key := key_of_failure(job))
+        (ids.add if sign > 0 else ids.remove)(job.id)
+        if not ids.size:
+            del self.ids[key]
 
     def groups(self, tube: str) -> Iterator[tuple[int, int, int]]:
         """Yield for each name and error type the id of a job, and the numbers of failed and of retrying jobs."""
-        entries = self._entries
-        start = entries.bisect((tube,))
-        while start < len(entries) and (group := entries[start][:3])[0] == tube:
-            middle, end = entries.bisect((*group, FAILED)), entries.bisect((*group, FAILED + 1))
-            yield entries[end - 1][-1], end - middle, middle - start
-            start = end
+        keys = takewhile(lambda key: key[0] == tube, self.ids.irange((tube,)))
+        for group, _ in groupby(keys, lambda key: key[:3]):
+            failed, retrying = (self.ids.get((*group, state), ()) for state in (FAILED, RETRYING))
+            yield (failed or retrying).highest(), len(failed), len(retrying)
 
 
-class FormerKeys:
-    """Jobs by the key that they have freed. Several jobs of a tube can have had the same key."""
-
-    def __init__(self) -> None:
-        self._entries: SortedList[tuple[str, str, int]] = SortedList()
-
-    def count(self, tube: str, key: str | None, id: int, sign: int) -> None:
-        """Add (1) or remove (-1) a job, if it has a key."""
-        if key is not None:
-            (self._entries.add if sign > 0 else self._entries.remove)((tube, key, id))
-
-    def newest(self, tube: str, key: str) -> int | None:
-        """Return the highest id of the jobs that had a key."""
-        found = self._entries.irange((tube, key), (tube, key, ID_MASK), reverse=True)
-        return next((id for _, _, id in found), None)
+def count_failed(jobs: Mapping[int, Job], job: Job, sign: int) -> None:
+    """Add (1) a failed job to the two indexes of its tube, or remove it (-1). `jobs` are all jobs by id."""
+    tube, key = job.tube, job.key
+    if key is None:
+        _count_retriable(job, sign)
+    elif tube.job_of(key) is None:
+        count_free_key(jobs, tube, key, -1)
+        tube.failed_keys.count(key, job.id, sign)
+        count_free_key(jobs, tube, key, 1)
+    else:
+        tube.failed_keys.count(key, job.id, sign)
 
 
-class FailedJobs:
-    """The failed jobs by their former key, and those that can be retried.
-
-    A retry must get past any number of jobs whose key is taken, and know when it is done. So `retriable` has only the jobs
-    without a key, and for each free key the newest job that had it, which will take the key from the others.
-
-    Args:
-        jobs: all jobs by id.
-    """
-
-    def __init__(self, jobs: dict[int, Job]) -> None:
-        self._jobs = jobs
-        self.keys = FormerKeys()
-        # The number of the tube and the entry of the job in one integer.
-        self._retriable: SortedList[int] = SortedList()
-
-    def count(self, job: Job, sign: int) -> None:
-        """Add (1) or remove (-1) a job."""
-        tube, key = job.tube, job.key
-        if key is None:
-            self._index(job, sign)
-        elif tube.job_of(key) is None:
-            self.count_free_key(tube, key, -1)
-            self.keys.count(tube.name, key, job.id, sign)
-            self.count_free_key(tube, key, 1)
-        else:
-            self.keys.count(tube.name, key, job.id, sign)
-
-    def count_free_key(self, tube: Tube, key: str, sign: int) -> None:
-        """Note that a key becomes free (1), or is taken (-1)."""
-        if (id := self.keys.newest(tube.name, key)) is not None:
-            self._index(self._jobs[id], sign)
-
-    def retriable(self, tube: Tube) -> Iterator[Job]:
-        """Yield the job of a tube that has failed first and can be retried, until there is none. The caller retries each."""
-        start, end = _range_of(tube)
-        while (first := next(self._retriable.irange(start, end), None)) is not None:
-            yield self._jobs[first & ID_MASK]
-
-    def count_retriable(self, tube: Tube) -> int:
-        """Return the number of jobs that `retriable` would yield."""
-        start, end = _range_of(tube)
-        return int(self._retriable.bisect(end) - self._retriable.bisect(start))
-
-    def _index(self, job: Job, sign: int) -> None:
-        change = self._retriable.add if sign > 0 else self._retriable.remove
-        change(job.tube.number << 2 * ID_BITS | job.entry)
+def count_free_key(jobs: Mapping[int, Job], tube: Tube, key: str, sign: int) -> None:
+    """Note that a key becomes free (1), or is taken (-1)."""
+    if (id := tube.failed_keys.newest(key)) is not None:
+        _count_retriable(jobs[id], sign)
 
 
-def _range_of(tube: Tube) -> tuple[int, int]:
-    return tube.number << 2 * ID_BITS, tube.number + 1 << 2 * ID_BITS
+def _count_retriable(job: Job, sign: int) -> None:
+    retriable = job.tube.retriable
+    (retriable.add if sign > 0 else retriable.remove)(job.entry)

@@ -90,9 +90,11 @@ from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.jobs import compat, failures
 from coterie.machine.primitives.jobs import records as job_records
 from coterie.machine.primitives.jobs.store import JobStore
+from coterie.machine.primitives.jobs.table import READ_STEPS
 from coterie.machine.primitives.jobs.tubes import (
     FAILED,
     GROUPS_BYTES,
+    ID_MASK,
     KIND,
     NO_SETTINGS,
     RATE_BYTES,
@@ -306,7 +308,7 @@ class Jobs(WallTimePrimitive):
         jobs, refused = self.store.jobs, []
         for id, token in command.jobs:
             # The client's right was checked only for this tube.
-            if id not in jobs or jobs[id].tube.name != command.tube:
+            if (job := jobs.get(id)) is None or job.tube.name != command.tube:
                 refused.append(RefusedJob(id, JobNotFound.code))
             elif isinstance(outcome := self.delete(DeleteJob(id, token), request_id), Refusal):
                 refused.append(RefusedJob(id, outcome.code))
@@ -407,10 +409,10 @@ class Jobs(WallTimePrimitive):
         if tube is None:
             return TubeKicked(name, 0)
         if tube.queues[FAILED]:
-            total, jobs = self.store.failed.count_retriable(tube), self.store.failed.retriable(tube)
+            total, jobs = len(tube.retriable), iter(tube.retriable.first, None)
         else:
             total = sum(len(tube.queues[state]) for state in TIMED)
-            jobs = iter(tube.first_due, None)
+            jobs = (self.store.jobs[entry & ID_MASK] for entry in iter(tube.first_due, None))
         kicked = 0
         for job in self._core.budget.some(islice(jobs, command.bound)):
             self.store.retry(job)
@@ -430,13 +432,14 @@ class Jobs(WallTimePrimitive):
         retried, blocked, selection = 0, [], self._selection(command, states)
         if takes_all_failed := command.ids is None and "failed" in states:
             selection = self._selection(command, states[1:])
-            selection.remaining += store.failed.count_retriable(tube)
-            selection.ids = chain((job.id for job in store.failed.retriable(tube)), selection.ids)
+            selection.remaining += len(tube.retriable)
+            retriable = (entry & ID_MASK for entry in iter(tube.retriable.lowest, None))
+            selection.ids = chain(retriable, selection.ids)
         for id in self._some(selection, command.tube, states):
             job = store.jobs[id]
             if job.state == FAILED and job.key is not None and job.key_holder is None:
                 # As without ids, the newest job with a key gets it, in any order of the ids.
-                newest = store.failed.keys.newest(tube.name, job.key)
+                newest = tube.failed_keys.newest(job.key)
                 if newest is not None and newest != id and newest in (command.ids or ()):
                     store.retry(store.jobs[newest])
                     retried += 1
@@ -447,7 +450,7 @@ class Jobs(WallTimePrimitive):
                 blocked.append(BlockedJob(id, holder))
         if takes_all_failed and not selection.remaining:
             for job in islice(tube.queues[FAILED].after(), limits.BLOCKED_JOBS_NAMED_MAX):
-                self._core.budget.spend(1)
+                self._core.budget.spend(READ_STEPS + 1)
                 if (holder := job.key_holder) is not None:
                     blocked.append(BlockedJob(job.id, holder))
         return JobsRetried(command.tube, retried, selection.remaining, tuple(blocked))
@@ -708,18 +711,20 @@ class Jobs(WallTimePrimitive):
             return None
         return core.accounts.refusal_to_add(core.limited, "tubes", RATE_BYTES, core.accounts.pool)
 
-    def _growth(self, commands: Sequence[PutJob], _: str) -> int:
-        tubes, total, grouped = self.store.tubes, 0, {}
+    def _growth(self, commands: Sequence[PutJob], principal: str) -> int:
+        tubes, total, grouped, shapes = self.store.tubes, 0, {}, set()
         for command in commands:
             if command.key is not None and not command.replace and self._with_key(command):
                 continue
             total += OBJECT_BYTES["jobs"] + content_bytes(command)
             name = command.tube
+            shapes.add((name, principal, command.name, ""))
             if command.group is not None and (name not in tubes or tubes[name].groups is None):
                 grouped[name] = GROUPS_BYTES
         return (
             total
             + sum(grouped.values())
+            + sum(map(self.store.shapes.growth, shapes))
             + new_bytes("tubes", (one.tube for one in commands), tubes)
         )
 
@@ -745,11 +750,13 @@ class Jobs(WallTimePrimitive):
         if command.is_id and (in_use := compat.id_in_use(self.store.jobs, command)) is not None:
             return in_use
         core, store = self._core, self.store
-        if refusal := core.too_many("jobs", "jobs", limits.JOBS_MAX, len(store.jobs), headroom):
+        objects = len(store.jobs.objects)
+        if refusal := core.too_many("jobs", "jobs", limits.JOBS_MAX, objects, headroom):
             return refusal
         # The other jobs of a batch may have the maximum size.
         more = len(command.body) + (headroom - 1) * limits.JOB_BODY_BYTES_MAX
-        return core.too_large("jobs", "bytes of jobs", limits.JOB_BYTES_MAX, store.bytes, more)
+        is_full = store.bytes + more > limits.JOB_BYTES_MAX
+        return QueueFull("bytes of jobs", limits.JOB_BYTES_MAX) if is_full else None
 
     def _check_touch(self, command: TouchJob) -> Refusal | None:
         if (refusal := self._check_token(command)) is not None:
@@ -772,7 +779,7 @@ class Jobs(WallTimePrimitive):
     def _unknown_id(self, command: RetryJobs | PurgeTube) -> Refusal | None:
         """Return the refusal of an id that the tube does not have. With a state, the ids are from an earlier list."""
         if command.state is None and command.ids:
-            self._core.budget.spend(len(command.ids))
+            self._core.budget.spend(READ_STEPS * len(command.ids))
             return self.views.unknown_id(command.tube, command.ids)
         return None
 

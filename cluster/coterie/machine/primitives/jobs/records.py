@@ -1,24 +1,31 @@
 """The records of jobs in a snapshot.
 
-job counters, job order: one record each. tubes: by name. job groups: by tube and name. jobs: by id.
+job counters, job order: one record each. tubes: by name. job groups: by tube and name. job shapes: oldest first.
+packed jobs: pages, by id. job indexes: pages, in the order of `indexes_of`. jobs: those that are objects, by id.
 reservations: in order of grant. kept tubes: as sessions began to keep them. finished jobs: oldest first.
 tube places: by the first tube, in queue order; in the other queues by arrival.
+
+Neither `dump` nor `load` reads a packed job. So a snapshot also contains all that would be derived from them: the indexes,
+and the totals of shapes and tubes. `machine/invariants.py` compares these with the jobs.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from operator import attrgetter
-from typing import Annotated
+from typing import Annotated, TypeAlias
 
 from msgspec import Meta
 from msgspec.structs import asdict, astuple
 
 from coterie.api.jobs import Retry, TubeSettings
+from coterie.machine.kernel.packed import Numbers
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.jobs import rates
 from coterie.machine.primitives.jobs.health import Health
+from coterie.machine.primitives.jobs.indexes import FailureKey
+from coterie.machine.primitives.jobs.shapes import Shape
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import (
     FAILED,
@@ -41,6 +48,8 @@ class _CountersRecord(Record):
     given_up: int
     timeouts: int
     skipped: int
+    bytes: int = 0
+    last_shape: int = 0
 
 
 class _OrderRecord(Record):
@@ -63,13 +72,30 @@ class _TubeRecord(Record):
     throttled_ms: int | None
     served: int
     yields_until_ms: int
-    health: int
+    health: tuple[int, int, int, int]
+    urgent: int = 0
+    suspects: int = 0
 
 
 class _GroupRecord(Record):
     tube: str
     name: str
     turn: int
+
+
+class _PageRecord(Record):
+    """See `Records.dump`."""
+
+    ids: bytes
+    sizes: bytes
+    data: bytes
+
+
+class _IndexRecord(Record):
+    """A page of one of the `indexes_of`."""
+
+    path: tuple[str | int, ...]
+    data: bytes
 
 
 class _JobRecord(Record):
@@ -126,8 +152,6 @@ _TUBE = Layout(
     _TubeRecord,
     Tube,
     derived=(
-        "urgent",
-        "suspects",
         "job_bytes",
         "job_error_bytes",
         "waiters",
@@ -139,6 +163,9 @@ _TUBE = Layout(
         "throttle",
         "queues",
         "ready",
+        "packed_keys",
+        "failed_keys",
+        "retriable",
     ),
 )
 _JOB = Layout(_JobRecord, Job, derived=("entry", "reservation"))
@@ -154,6 +181,9 @@ def tables(store: JobStore) -> tuple[Table, ...]:
         Table("job order", _OrderRecord, records.dump_order, records.load_order),
         Table("tubes", _TubeRecord, records.dump_tubes, records.load_tubes),
         Table("job groups", _GroupRecord, records.dump_groups, records.load_groups),
+        Table("job shapes", Shape, records.dump_shapes, records.load_shapes),
+        Table("packed jobs", _PageRecord, records.dump_pages, records.load_pages),
+        Table("job indexes", _IndexRecord, records.dump_indexes, records.load_indexes),
         Table("jobs", _JobRecord, records.dump_jobs, records.load_jobs),
         Table(
             "reservations", _ReservationRecord, records.dump_reservations, records.load_reservations
@@ -164,16 +194,36 @@ def tables(store: JobStore) -> tuple[Table, ...]:
     )
 
 
+IndexPath: TypeAlias = tuple[()] | tuple[str, int] | FailureKey
+"""Names the dates, one of the `Tube.indexes`, or a group of failures."""
+
+
+def indexes_of(store: JobStore) -> Iterator[tuple[IndexPath, Numbers]]:
+    """Yield each index that has jobs, after its path."""
+    if store.dates:
+        yield (), store.dates
+    for name, tube in store.tubes.items():
+        for number, index in enumerate(tube.indexes):
+            if index.size:
+                yield (name, number), index
+    yield from store.by_failure.ids.items()
+
+
 class _Rows:
     def __init__(self, store: JobStore) -> None:
         self._store = store
+        # A converted backup has only its jobs, and nothing that is derived from them.
+        self._has_indexes = False
 
     def dump_counters(self) -> WeightedRows:
-        yield 1, [getattr(self._store, name) for name in _CountersRecord.__struct_fields__]
+        store = self._store
+        counters = [getattr(store, name) for name in _CountersRecord.__struct_fields__[:-1]]
+        yield 1, [*counters, store.shapes.last_number]
 
     def load_counters(self, records: Iterable[_CountersRecord], _: Restoring) -> None:
-        for record in records:
-            for name, value in asdict(record).items():
+        for counters in map(asdict, records):
+            self._store.shapes.last_number = counters.pop("last_shape")
+            for name, value in counters.items():
                 setattr(self._store, name, value)
 
     def dump_order(self) -> WeightedRows:
@@ -198,7 +248,7 @@ class _Rows:
                     throttled_ms=until_ms,
                     paused_for_ms=for_ms,
                     resumes_ms=ends_ms,
-                    health=tube.health.outcomes,
+                    health=astuple(tube.health),
                 ),
             )
 
@@ -206,8 +256,9 @@ class _Rows:
         store = self._store
         for record in records:
             tube = store.tubes[record.name] = _TUBE.load(
-                record, jobs=store.jobs, health=Health(record.health)
+                record, jobs=store.jobs, health=Health(*record.health)
             )
+            store.urgent += tube.urgent
             store.core.accounts.add(tube)
             if record.throttled_ms is not None:
                 rates.arm(store.core, tube, record.throttled_ms)
@@ -225,8 +276,48 @@ class _Rows:
         for record in records:
             store.groups_of(store.tubes[record.tube])[record.name] = Group(record.turn)
 
+    def dump_shapes(self) -> WeightedRows:
+        for shape in self._store.shapes.by_key.values():
+            check_reference(shape.tube in self._store.tubes, "the tube of a job")
+            yield 1, [*astuple(shape)]
+
+    def load_shapes(self, shapes: Iterable[Shape], _: Restoring) -> None:
+        for shape in shapes:
+            self._store.shapes.load(shape)
+            self._has_indexes = True
+
+    def dump_pages(self) -> WeightedRows:
+        return ((weight_of(len(page[2])), [*page]) for page in self._store.jobs.records.dump())
+
+    def load_pages(self, records: Iterable[_PageRecord], _: Restoring) -> None:
+        for record in records:
+            self._store.jobs.records.load(record.ids, record.sizes, record.data)
+
+    def dump_indexes(self) -> WeightedRows:
+        for path, index in indexes_of(self._store):
+            for page in index.dump():
+                yield weight_of(len(page)), [[*path], page]
+
+    def load_indexes(self, records: Iterable[_IndexRecord], _: Restoring) -> None:
+        store = self._store
+        for record in records:
+            match record.path:
+                case ():
+                    index = store.dates
+                case (str(tube), int(number)):
+                    index = store.tubes[tube].indexes[number]
+                case (str(tube), str(name), str(error_type), int(state)):
+                    index = store.by_failure.ids_of((tube, name, error_type, state))
+                case _:
+                    raise KeyError(record.path)
+            index.load(record.data)
+        for tube in store.tubes.values():
+            for state, queue in enumerate(tube.queues):
+                store.counts[state] += queue.size
+
     def dump_jobs(self) -> WeightedRows:
-        for job in self._store.jobs.values():
+        objects = self._store.jobs.objects
+        for job in map(objects.__getitem__, sorted(objects)):
             check_reference(job.tube.name in self._store.tubes, "the tube of a job")
             row = _JOB.dump(
                 job,
@@ -243,19 +334,31 @@ class _Rows:
             job = _JOB.load(record, tube=tube)
             if job.due_at_ms == job.created_at_ms:
                 job.due_at_ms = job.created_at_ms  # One object, as after the put, saves 32 bytes.
-            store.add(job)
+            if self._has_indexes:
+                store.load(job)
+            else:
+                store.add(job)
             if job.state == READY:
                 job.mark_ready()
             elif job.state in TIMED:
                 job.mark_delayed(record.rank, job.state)
-                if record.at_ms is not None:
-                    store.set_date(job, record.at_ms)
             elif job.state == FAILED:
                 job.mark_failed(record.rank)
-        unreserved = (job for job in store.jobs.values() if job.state != RESERVED)
-        store.enqueue_all(unreserved)
+            if job.state != RESERVED:
+                self._enqueue(job)
         for tube in store.tubes.values():
             store.arm(tube)
+
+    def _enqueue(self, job: Job) -> None:
+        store = self._store
+        if self._has_indexes:
+            store.count_unpackable(job, 1)
+            return
+        store.enqueue(job)
+        if job.at_ms is not None:
+            store.set_date(job, job.at_ms)
+        if job.state != RESERVED:
+            store.jobs.pack(job)
 
     def dump_reservations(self) -> WeightedRows:
         tubes = self._store.tubes.values()
@@ -268,17 +371,15 @@ class _Rows:
         self, records: Iterable[_ReservationRecord], restoring: Restoring
     ) -> None:
         store = self._store
-        reserved: list[Job] = []
         for record in records:
-            job = store.jobs[record.job]
+            job = store.jobs.objects[record.job]
             if record.session is not None:
                 owned_key = (KIND, job.tube.name, str(job.id))
                 restoring.own(record.session, owned_key, record.token)
             reservation = _RESERVATION.load(record)
             job.mark_reserved(reservation)
             store.arm_reservation(reservation)
-            reserved.append(job)
-        store.enqueue_all(reserved)
+            self._enqueue(job)
 
     def dump_entries(self) -> WeightedRows:
         for entry in self._store.entries():

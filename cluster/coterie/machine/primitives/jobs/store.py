@@ -5,18 +5,17 @@ A transition updates counters, events, timers and waiters. `jobs.py` checks whet
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
 from typing import Any, TypeAlias
 
-from sortedcontainers import SortedDict, SortedList
+from sortedcontainers import SortedDict
 
 from coterie.api import limits
 from coterie.api.failures import TIME_TO_RUN_EXCEEDED, Failure, LastError
 from coterie.api.jobs import STATES, PutJob, ReleaseJob, TubeSettings
 from coterie.api.jobs import Reservation as ReservedJob
 from coterie.api.schedules import LastRun
-from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import (
@@ -27,18 +26,21 @@ from coterie.machine.kernel.deadlines import (
     TUBE_RESUMES,
 )
 from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.packed import Numbers
 from coterie.machine.kernel.sessions import Session
-from coterie.machine.primitives.jobs import compat, failures, rates
+from coterie.machine.primitives.jobs import compat, failures, indexes, rates
 from coterie.machine.primitives.jobs.finished import FinishedJobs
-from coterie.machine.primitives.jobs.indexes import FailedJobs, FailureIndex
 from coterie.machine.primitives.jobs.order import Order
 from coterie.machine.primitives.jobs.scheduled import ScheduledJobs
+from coterie.machine.primitives.jobs.shapes import Shapes
+from coterie.machine.primitives.jobs.table import JobTable
 from coterie.machine.primitives.jobs.tubes import (
     DELAYED,
     FAILED,
     ID_BITS,
     ID_MASK,
     KIND,
+    PAIR_BYTES,
     READY,
     RETRYING,
     TIMED,
@@ -74,6 +76,7 @@ class JobStore:
     Attributes:
         jobs: the jobs by id, in order of ids.
         tubes: the tubes by name, sorted.
+        shapes: the texts that jobs share.
         kept: the tubes that clients of beanstalkd keep.
         finished: jobs that are kept after they were done or cancelled.
         scheduled: jobs that schedules have put.
@@ -87,14 +90,14 @@ class JobStore:
         urgent: ready jobs with a priority below Tube.URGENT_BELOW.
         dates: delayed jobs with a date: (wall time << 64) + id, sorted.
         by_failure: the failed and retrying jobs.
-        failed: the failed jobs.
         timers: handlers of deadlines by kind.
     """
 
     def __init__(self, core: Core) -> None:
         self.core = core
-        self.jobs: dict[int, Job] = {}
         self.tubes: SortedDict[str, Tube] = SortedDict()
+        self.shapes = Shapes(core.accounts, self.tubes)
+        self.jobs = JobTable(core, self.tubes, self.shapes)
         self.kept = compat.KeptTubes(core, self.tubes, self.tube, self.remove_if_unused)
         self.finished = FinishedJobs(core)
         self.scheduled = ScheduledJobs(core, self.purge)
@@ -109,9 +112,8 @@ class JobStore:
         self.waiters = 0
         self.counts = [0] * len(STATES)
         self.urgent = 0
-        self.dates: SortedList[int] = SortedList()
-        self.by_failure = FailureIndex()
-        self.failed = FailedJobs(self.jobs)
+        self.dates = Numbers(PAIR_BYTES)
+        self.by_failure = indexes.FailureIndex()
         self.timers: Mapping[int, Callable[[Any], None]] = {
             JOB_DUE: self._on_due,
             JOB_TTR: self._on_ttr,
@@ -206,15 +208,15 @@ class JobStore:
         This is the job that has the key, or else the newest failed job that had it. A retry would run that job, and
         it may block its group.
         """
-        if key is None or tube not in self.tubes:
+        if key is None or (found := self.tubes.get(tube)) is None:
             return None
-        id = self.tubes[tube].job_of(key) or self.failed.keys.newest(tube, key)
+        id = found.job_of(key) or found.failed_keys.newest(key)
         return None if id is None else self.jobs[id]
 
     def next_id(self, tube: Tube, key: str | None) -> int:
         """Return the id of a new job. A job without a key never gets an id that is a key of its tube."""
         self.last_id += 1
-        if key is None and tube.keys is not None:
+        if key is None and (tube.keys or tube.packed_keys.size):
             id = compat.first_free_id(tube, self.last_id, self.core)
             self.skipped += id - self.last_id
             self.last_id = id
@@ -222,21 +224,37 @@ class JobStore:
 
     def add(self, job: Job) -> None:
         """Add a new job, which is not in a queue yet."""
-        self.jobs[job.id] = job
+        self.jobs.objects[job.id] = job
         self._weigh(job, 1)
+        if not job.is_packable:
+            self._add_unpackable(job)
+        if job.key is not None and job.state != FAILED:
+            self._claim_key(job)
+
+    def _add_unpackable(self, job: Job) -> None:
+        self.jobs.unpackable += 1
         if job.group is not None:
             groups = self.groups_of(job.tube)
             if job.group not in groups:
                 groups[job.group] = Group(self.core.tokens.next())
             groups[job.group].size += 1
-        if job.has_live_key:
-            self._claim_key(job)
+
+    def load(self, job: Job) -> None:
+        """Add an object of a snapshot. The totals and the `Numbers` of that snapshot include it already."""
+        self.jobs.objects[job.id] = job
+        self.shapes.share_texts(job)
+        if not job.is_packable:
+            self._add_unpackable(job)
+        if job.key is not None and job.state != FAILED and job.tube.job_of(job.key) is None:
+            job.tube.keys[job.key] = job.id
 
     def _forget(self, job: Job) -> None:
         """Undo `add`."""
-        del self.jobs[job.id]
+        del self.jobs.objects[job.id]
         tube = job.tube
         self._weigh(job, -1)
+        if not job.is_packable:
+            self.jobs.unpackable -= 1
         if job.group is not None:
             groups = self.groups_of(tube)
             groups[job.group].size -= 1
@@ -245,7 +263,7 @@ class JobStore:
             if not groups:
                 with self.core.accounts.changing(tube):
                     tube.groups = None
-        if job.has_live_key:
+        if job.key is not None and job.state != FAILED:
             self._forget_key(job)
 
     def groups_of(self, tube: Tube) -> dict[str, Group]:
@@ -281,7 +299,7 @@ class JobStore:
             self.finished.keep(job, "cancelled")
 
     def take_key(self, job: Job) -> None:
-        """Let a job continue without its key."""
+        """Let a reserved job continue without its key."""
         self._forget_key(job)
         self._weigh(job, -1)
         job.key = None
@@ -289,13 +307,7 @@ class JobStore:
 
     def _weigh(self, job: Job, sign: int) -> None:
         """Add the size of a job to the totals, or subtract it."""
-        accounts, tube = self.core.accounts, job.tube
-        size = sign * job.data_bytes
-        accounts.change(job.principal, "jobs", sign, size)
-        tube.job_bytes += sign * OBJECT_BYTES["jobs"] + size
-        if job.history is not None and (size := sign * job.history.error_bytes):
-            accounts.change(job.principal, "errors", sign, size)
-            tube.job_error_bytes += size
+        self.shapes.count(job, sign)
         self.bytes += sign * job.size
 
     def _claim_key(self, job: Job) -> None:
@@ -303,46 +315,37 @@ class JobStore:
         tube = job.tube
         if job.key is None:
             return
-        if tube.keys is None:
-            tube.keys = {}
         tube.keys[job.key] = job.id
         self._count_free_key(tube, job.key, -1)
 
     def _forget_key(self, job: Job) -> None:
         tube = job.tube
         assert job.key is not None
-        assert tube.keys is not None
-        del tube.keys[job.key]
-        if not tube.keys:
-            tube.keys = None
+        if tube.keys.pop(job.key, None) is None:
+            tube.packed_keys.count(job.key, job.id, -1)
+        elif not tube.keys:
+            tube.keys.clear()  # This frees its table.
         self._count_free_key(tube, job.key, 1)
 
     def _count_free_key(self, tube: Tube, key: str, sign: int) -> None:
-        if self.counts[FAILED] and tube.queues[FAILED]:
+        if tube.failed_keys.size:
             self.core.budget.left -= INDEX_STEPS // 2
-            self.failed.count_free_key(tube, key, sign)
+            indexes.count_free_key(self.jobs, tube, key, sign)
 
     # Transitions. A job is always in the queue of its state, except during a transition.
 
     def enqueue(self, job: Job) -> None:
         """Add a job to the queue of its state."""
         self._count(job, 1)
-        job.tube.queues[job.state].add(job)
-
-    def enqueue_all(self, jobs: Iterable[Job]) -> None:
-        """Add the jobs of a snapshot to their queues; three times as fast as one by one."""
-        queues: dict[tuple[str, int], list[int]] = {}
-        for job in jobs:
-            self._count(job, 1)
-            queues.setdefault((job.tube.name, job.state), []).append(job.entry)
-        for (name, state), entries in queues.items():
-            self.tubes[name].queues[state].fill(entries)
+        job.tube.queues[job.state].add(job.entry)
 
     def dequeue(self, job: Job) -> None:
-        """Remove a job from its queue."""
+        """Remove a job from its queue. Only then may it be changed, because it can be the copy of a packed job."""
         tube, state = job.tube, job.state
+        if job.id not in self.jobs.objects:
+            self.jobs.unpack(job)
         self._count(job, -1)
-        tube.queues[state].remove(job)
+        tube.queues[state].remove(job.entry)
         if state in TIMED:
             self._forget_date(job)
             self.arm(tube)
@@ -362,12 +365,17 @@ class JobStore:
             tube.urgent += by
         if past is not None and (past.failures or state == FAILED):
             self._count_after_failure(job, by)
+        if job.schedule is not None or job.group is not None:
+            self.count_unpackable(job, by)
+
+    def count_unpackable(self, job: Job, by: int) -> None:
+        """The part of `_count` for the indexes of schedules and groups, which a snapshot does not contain."""
         if job.schedule is not None:
-            budget.left -= INDEX_STEPS
+            self.core.budget.left -= INDEX_STEPS
             self.scheduled.count(job.schedule, job, by)
         if job.group is not None:
-            assert tube.groups is not None
-            tube.groups.count(job.group, job, by)
+            assert job.tube.groups is not None
+            job.tube.groups.count(job.group, job, by)
 
     def _count_after_failure(self, job: Job, by: int) -> None:
         state, tube, past = job.state, job.tube, job.counters
@@ -378,7 +386,7 @@ class JobStore:
             tube.suspects += by
         if state == FAILED:
             self.core.budget.left -= INDEX_STEPS
-            self.failed.count(job, by)
+            indexes.count_failed(self.jobs, job, by)
         else:
             tube.health.count_job(
                 past.counted_failures + past.deaths, by, is_suspect=job.is_suspect
@@ -413,6 +421,7 @@ class JobStore:
             self.arm(tube)
             if at_ms is not None:
                 self.set_date(job, at_ms)
+        self.jobs.pack(job)
 
     def end_delay(self, job: Job) -> None:
         """Make a delayed or retrying job ready."""
@@ -557,7 +566,7 @@ class JobStore:
     def arm_reservation(self, reservation: Reservation) -> None:
         """Set the timer of a reservation, and count it."""
         self.core.accounts.add(reservation)
-        self.workers.add(reservation, self.jobs[reservation.job].is_suspect)
+        self.workers.add(reservation, self.jobs.objects[reservation.job].is_suspect)
         self.core.bulk_deadlines.arm(JOB_TTR, reservation.token, reservation)
 
     def end_reservation(self, job: Job) -> Reservation:
@@ -610,8 +619,9 @@ class JobStore:
         job.tube.health.count_attempt(has_failed=True)
         counters.failures += 1
         error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
+        room = self.core.accounts.room_for_errors(job.principal)
         counters.last_error, counters.traceback = failures.storable(
-            error, traceback or None, job.tube, self.core.accounts.room_for_errors(job.principal)
+            error, traceback or None, job, self.shapes, room
         )
         self._weigh(job, 1)
 
@@ -659,6 +669,7 @@ class JobStore:
         self.given_up += 1
         job.mark_failed(self.given_up)
         self.enqueue(job)
+        self.jobs.pack(job)
 
     # Dates.
 
@@ -673,8 +684,8 @@ class JobStore:
         Their delays were computed from other readings of the clocks, and a waiting worker takes the first ready job.
         """
         self.core.budget.left -= 1
-        same = self.dates.irange(at_ms << ID_BITS, at_ms << ID_BITS | ID_MASK, reverse=True)
-        if (last := next(same, None)) is None:
+        last = self.dates.below(at_ms + 1 << ID_BITS)
+        if last is None or last >> ID_BITS != at_ms:
             return delay_ms
         return max(delay_ms, self.jobs[last & ID_MASK].rank - self.core.now_ms)
 
@@ -685,17 +696,15 @@ class JobStore:
 
     def next_date_ms(self) -> int | None:
         """Return the wall time at which the next job is ready by its date."""
-        if not self.dates:
-            return None
-        at_ms: int = self.dates[0] >> ID_BITS
-        return at_ms + limits.JOB_DATE_MARGIN_MS
+        first = self.dates.lowest()
+        return None if first is None else (first >> ID_BITS) + limits.JOB_DATE_MARGIN_MS
 
     def process_date(self) -> bool:
         """Make the first job with a past date ready; return False if there is none."""
-        core, next_ms = self.core, self.next_date_ms()
-        if next_ms is None or next_ms > core.wall_ms:
+        first = self.dates.lowest()
+        if first is None or (first >> ID_BITS) + limits.JOB_DATE_MARGIN_MS > self.core.wall_ms:
             return False
-        self.end_delay(self.jobs[self.dates[0] & ID_MASK])
+        self.end_delay(self.jobs[first & ID_MASK])
         return True
 
     # Timers.
@@ -704,13 +713,13 @@ class JobStore:
         """Set the timer of a tube to its first delayed or retrying job."""
         due, first = tube.due, tube.first_due()
         if due is not None:
-            if first is not None and due.entry == first.entry:
+            if due.entry == first:
                 return
             self.core.delays.disarm(due)
             tube.due = None
         if first is not None:
-            tube.due = DelayTimer(tube, first.entry, max(first.rank, tube.yields_until_ms))
-            self.core.delays.arm(JOB_DUE, first.id, tube.due)
+            tube.due = DelayTimer(tube, first, max(first >> ID_BITS, tube.yields_until_ms))
+            self.core.delays.arm(JOB_DUE, first & ID_MASK, tube.due)
 
     def _on_due(self, due: DelayTimer) -> None:
         """Make the first due job of a tube ready.

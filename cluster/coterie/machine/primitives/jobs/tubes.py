@@ -1,25 +1,28 @@
 """Data structures of jobs: the job, its tube, reservations, queues, and groups.
 
 There may be millions of delayed jobs, so they must cost little memory and no time. A queue is a sorted
-list of integers, (rank << 64) + id: an integer sorts like the pair, and is half as large. A job stores
-its integer, and is therefore found and removed without a search. Jobs are not tracked by the garbage
-collector, whose runs would otherwise take longer with each job.
+set of integers, (rank << 64) + id, which sort like the pairs. A job stores its integer, and is therefore
+found and removed without a search. Jobs are not tracked by the garbage collector, whose runs would otherwise
+take longer with each job. In a backlog, they are not even objects; see `table.py`.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import InitVar, dataclass, field
+from hashlib import blake2b
 from operator import attrgetter
 from typing import ClassVar, TypeAlias
 
 import msgspec
 from sortedcontainers import SortedList
 
+from coterie.api import limits
 from coterie.api.failures import LastError
-from coterie.api.jobs import STATES, PutJob, Retry, TubeSettings
+from coterie.api.jobs import PutJob, Retry, TubeSettings
 from coterie.machine.kernel.budget import Budget
+from coterie.machine.kernel.packed import Numbers
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
 from coterie.machine.kernel.waits import QueueEntry
@@ -40,9 +43,6 @@ GROUPS_BYTES = 2_500
 RATE_BYTES = 4_500
 """Memory of the recent reservations of a tube with a rate."""
 
-KEY_BYTES = 160
-"""Memory of a key without its characters, and of its job in an index of keys."""
-
 ID_BITS = 64
 ID_MASK = (1 << ID_BITS) - 1
 
@@ -59,6 +59,12 @@ SUSPECT = 2 * GROUPED
 
 # Priorities can be negative, so the entries of suspects begin below SUSPECT.
 _BEFORE_SUSPECTS = SUSPECT - GROUPED // 2
+
+PAIR_BYTES = 16
+"""The width of a rank or a time with an id."""
+
+_ENTRY_BYTES = 25, PAIR_BYTES, PAIR_BYTES, PAIR_BYTES, PAIR_BYTES
+"""The width of the entries, by state."""
 
 SUSPECT_DEATHS = 2
 """Deaths after which a job is a suspect; see `failures.py`. One is not enough: most workers die for other reasons."""
@@ -142,17 +148,19 @@ class Taker(msgspec.Struct, gc=False):
 
 
 def content_bytes(job: Job | PutJob) -> int:
-    """Return the memory of the values that a job gets from its put."""
+    """Return the memory of the values that a job gets from its put. Its name is part of its shape."""
     size = len(job.body)
+    if job.group is not None or size > limits.PACKED_BODY_BYTES_MAX:
+        size += limits.UNPACKED_JOB_BYTES
+    else:
+        size += size // 8  # The allocator leaves gaps between pages that change their size.
     if job.key is not None:
-        size += KEY_BYTES + text_bytes(job.key)
+        size += text_bytes(job.key)
     if job.group is not None:
         # As if it were the only job of its group.
-        size += 600 + text_bytes(job.group)
-    if job.name is not None:
-        size += 60 + text_bytes(job.name)
+        size += 400 + text_bytes(job.group)
     if job.retry is not None:
-        size += 150
+        size += 16
     return size
 
 
@@ -221,13 +229,17 @@ class Job(msgspec.Struct, gc=False, eq=False):
     def data_bytes(self) -> int:
         size = content_bytes(self)
         if self.schedule is not None:
-            size += 500 + text_bytes(self.schedule)
+            size += limits.UNPACKED_JOB_BYTES + 500 + text_bytes(self.schedule)
         return size
 
     @property
-    def has_live_key(self) -> bool:
-        """Whether other jobs of the tube cannot have its key. A failed job only remembers its key."""
-        return self.key is not None and self.state != FAILED
+    def is_packable(self) -> bool:
+        """Whether it can wait as a record. The indexes of groups and schedules are built from objects."""
+        return (
+            self.group is None
+            and self.schedule is None
+            and len(self.body) <= limits.PACKED_BODY_BYTES_MAX
+        )
 
     @property
     def key_holder(self) -> int | None:
@@ -294,53 +306,66 @@ class Job(msgspec.Struct, gc=False, eq=False):
         return self.entry >> ID_BITS
 
 
-class JobQueue:
-    """Jobs of one tube in one state, in order of their entries."""
+class JobQueue(Numbers):
+    """The entries of the jobs of one tube in one state."""
 
-    __slots__ = ("_entries", "_jobs")
+    __slots__ = ("_jobs",)
 
-    def __init__(self, jobs: dict[int, Job]) -> None:
+    def __init__(self, width: int, jobs: Mapping[int, Job]) -> None:
         """Create an empty queue. `jobs` are all jobs by id."""
+        Numbers.__init__(self, width)
         self._jobs = jobs
-        self._entries = SortedList()
-
-    def __len__(self) -> int:
-        return len(self._entries)
-
-    def add(self, job: Job) -> None:
-        """Add a job by its entry."""
-        self._entries.add(job.entry)
-
-    def fill(self, entries: Iterable[int]) -> None:
-        """Add many jobs at once."""
-        self._entries.update(entries)
-
-    def remove(self, job: Job) -> None:
-        """Remove a job."""
-        self._entries.remove(job.entry)
 
     def first(self) -> Job | None:
         """Return the first job, or None."""
-        entries = self._entries
-        return self._jobs[entries[0] & ID_MASK] if entries else None
+        return None if (entry := self.lowest()) is None else self._jobs[entry & ID_MASK]
 
     def ready_since_ms(self, examined: int) -> int | None:
         """Return the earliest time at which a job became ready, among the first few that matter."""
         times: list[int] = []
-        entry = next(iter(self._entries), None)
+        entry = self.lowest()
         while entry is not None and len(times) < examined:
             job = self._jobs[entry & ID_MASK]
             times.append(job.ready_ms)
             # The other jobs of its priority were due later, so they were not ready before it was put.
             is_oldest = job.ready_ms == job.created_ms and job.due_at_ms == job.created_at_ms
             last = entry | _PLACE_MASK if is_oldest else entry
-            entry = next(self._entries.irange(last + 1), None)
+            entry = self.at_least(last + 1)
         return min(times, default=None)
 
     def after(self, entry: int | None = None) -> Iterator[Job]:
         """Yield the jobs after an entry, which need not exist. The queue must not change meanwhile."""
-        later = self._entries.irange(entry, inclusive=(False, True))
-        return (self._jobs[entry & ID_MASK] for entry in later)
+        return (self._jobs[later & ID_MASK] for later in self.above(entry))
+
+
+class Keys(Numbers):
+    """Ids of jobs by a hash of their key, newest first.
+
+    The hash has 128 bits, so it stands for the key. With a shorter one, each search would have to read its job, and a
+    client could choose two keys such that the search for one reads a million failed jobs of the other.
+    """
+
+    __slots__ = ()
+
+    def __init__(self) -> None:
+        Numbers.__init__(self, 24)
+
+    def count(self, key: str, id: int, sign: int) -> None:
+        """Add (1) or remove (-1) a job."""
+        (self.add if sign > 0 else self.remove)(key_entry(key, id))
+
+    def newest(self, key: str) -> int | None:
+        """Return the highest id of the jobs with a key."""
+        if not self.size:
+            return None
+        found = self.at_least(start := key_entry(key, ID_MASK))
+        return None if found is None or found - start > ID_MASK else ID_MASK - (found - start)
+
+
+def key_entry(key: str, id: int) -> int:
+    """Return the integer of a job in `Keys`."""
+    hashed = int.from_bytes(blake2b(key.encode(), digest_size=16).digest(), signed=True)
+    return hashed << ID_BITS | ID_MASK - id
 
 
 OfferKey: TypeAlias = tuple[int, bool]
@@ -378,7 +403,7 @@ class Groups:
 
     __slots__ = ("_failed", "_jobs", "_offers", "_ready", "_reserved", "_started", "by_name")
 
-    def __init__(self, jobs: dict[int, Job]) -> None:
+    def __init__(self, jobs: Mapping[int, Job]) -> None:
         """Create an empty table. `jobs` are all jobs by id."""
         self._jobs = jobs
         self.by_name: dict[str, Group] = {}
@@ -556,7 +581,8 @@ class Tube:
         queues: queues of jobs by state.
         ready: one of these queues.
         waiters: the waiting workers, in order of arrival.
-        keys: ids of jobs by key; None if empty.
+        keys, packed_keys: ids of jobs by key. A key moves to the second one when its job is first packed.
+        failed_keys, retriable: see `indexes.py`.
         keepers: tokens by session that keeps the tube; None if empty.
         urgent: number of ready jobs with a priority below URGENT_BELOW.
         suspects: number of ready jobs that are suspects.
@@ -575,7 +601,7 @@ class Tube:
 
     name: str
     number: int
-    jobs: InitVar[dict[int, Job]]
+    jobs: InitVar[Mapping[int, Job]]
     principal: str = ""
     total: int = 0
     deletes: int = 0
@@ -585,7 +611,7 @@ class Tube:
     job_bytes: int = 0
     job_error_bytes: int = 0
     waiters: list[TubeQueueEntry] = field(default_factory=list)
-    keys: dict[str, int] | None = None
+    keys: dict[str, int] = field(default_factory=dict)
     keepers: dict[str, int] | None = None
     due: DelayTimer | None = None
     pause: PauseTimer | None = None
@@ -599,9 +625,13 @@ class Tube:
     health: Health = field(default_factory=Health)
     queues: tuple[JobQueue, ...] = field(init=False)
     ready: JobQueue = field(init=False)
+    packed_keys: Keys = field(default_factory=Keys)
+    failed_keys: Keys = field(default_factory=Keys)
+    retriable: JobQueue = field(init=False)
 
-    def __post_init__(self, jobs: dict[int, Job]) -> None:
-        self.queues = tuple(JobQueue(jobs) for _ in STATES)
+    def __post_init__(self, jobs: Mapping[int, Job]) -> None:
+        self.queues = tuple([JobQueue(width, jobs) for width in _ENTRY_BYTES])
+        self.retriable = JobQueue(PAIR_BYTES, jobs)
         self.ready = self.queues[READY]
 
     @property
@@ -610,6 +640,11 @@ class Tube:
         if self.groups is not None:
             size += GROUPS_BYTES
         return size if self.settings.rate is None else size + RATE_BYTES
+
+    @property
+    def indexes(self) -> tuple[Numbers, ...]:
+        """Its queues by state, and then its other indexes."""
+        return *self.queues, self.packed_keys, self.failed_keys, self.retriable
 
     def next_job(self, budget: Budget | None = None, *, with_suspects: bool) -> Job | None:
         """Return the job that can be reserved now."""
@@ -632,21 +667,21 @@ class Tube:
         """Yield the ready suspects after an entry, which need not exist."""
         return self.ready.after(max(after or 0, _BEFORE_SUSPECTS))
 
-    def first_due(self) -> Job | None:
-        """Return the delayed or retrying job that is due first."""
-        delayed, retrying = self.queues[DELAYED].first(), self.queues[RETRYING].first()
-        return retrying if not delayed or (retrying and retrying.entry < delayed.entry) else delayed
+    def first_due(self) -> int | None:
+        """Return the entry of the delayed or retrying job that is due first."""
+        delayed, retrying = self.queues[DELAYED].lowest(), self.queues[RETRYING].lowest()
+        return retrying if not delayed or (retrying and retrying < delayed) else delayed
 
     @property
     def is_needed(self) -> bool:
         """Whether the tube must be kept."""
         if self.waiters or self.pause is not None or self.keepers is not None:
             return True
-        return any(map(len, self.queues)) or self.settings != NO_SETTINGS
+        return any(map(_size_of, self.queues)) or self.settings != NO_SETTINGS
 
     def job_of(self, key: str) -> int | None:
         """Return the id of the job with this key."""
-        return None if self.keys is None else self.keys.get(key)
+        return self.keys.get(key) or self.packed_keys.newest(key)
 
     def rank(self, entry: TubeQueueEntry) -> int:
         """Return the number of waiters ahead."""
@@ -671,3 +706,4 @@ class Tube:
 
 
 _by_arrival = attrgetter("arrival")
+_size_of = attrgetter("size")

@@ -27,6 +27,7 @@ from coterie.api.jobs import (
 from coterie.api.schema.fields import payload_of
 from coterie.machine.primitives.jobs.finished import FinishedJob
 from coterie.machine.primitives.jobs.store import JobStore
+from coterie.machine.primitives.jobs.table import READ_STEPS
 from coterie.machine.primitives.jobs.tubes import (
     DELAYED,
     FAILED,
@@ -75,6 +76,10 @@ class JobViews:
             return None
         return self._store.jobs.get(job_id) or self._store.finished.by_id.get(job_id)
 
+    def steps_to_read(self, job: Job | FinishedJob) -> int:
+        """Return the further steps that it took to read a job, if it is packed."""
+        return READ_STEPS if isinstance(job, Job) and job.id not in self._store.jobs.objects else 0
+
     def unknown_id(self, tube: str, ids: Iterable[int]) -> JobNotFound | None:
         """Return the refusal of the first id that a tube does not have."""
         return next((JobNotFound(id, tube) for id in ids if self.tube_of(id) != tube), None)
@@ -82,8 +87,10 @@ class JobViews:
     def id_of(self, tube: str, key: str) -> int | None:
         """Return the id of the job that has a key, or else of the newest failed or finished job that had it."""
         store = self._store
-        live = store.tubes[tube].job_of(key) if tube in store.tubes else None
-        former = store.failed.keys.newest(tube, key), store.finished.keys.newest(tube, key)
+        live = failed = None
+        if (found := store.tubes.get(tube)) is not None:
+            live, failed = found.job_of(key), found.failed_keys.newest(key)
+        former = failed, store.finished.keys.newest(tube, key)
         return live or max(filter(None, former), default=None)
 
     def in_state(

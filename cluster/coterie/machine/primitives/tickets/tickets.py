@@ -490,7 +490,7 @@ class Tickets(Primitive):
             return None
         limit, total = limits.TICKET_DATA_BYTES_TOTAL_MAX, self.resources.data_bytes
         more = grown + spare * limits.TICKET_DATA_BYTES_MAX
-        return core.too_large("tickets", "bytes of ticket data", limit, total, more)
+        return QueueFull("bytes of ticket data", limit) if total + more > limit else None
 
     def _refuse_change(
         self, command: RemoveTicket | DeleteTicket | DrainTicket | ResumeTicket
