@@ -14,9 +14,9 @@ from typing import Any
 import aiohttp
 import pytest
 
+from jepsen.memory_limit import control_group, proportional_bytes
 from jepsen.progress import progress, until
 from tests.integration.cluster import NAMES, Cluster, started
-from tests.integration.memory_limit import control_group, proportional_bytes
 
 MEMORY_MAX = int(os.environ.get("COTERIE_TEST_MEMORY_MIB", "256")) << 20
 FULL = {"memory_full", "memory_share_exceeded"}

@@ -17,6 +17,7 @@ from jepsen.drills.application import MAIL, WORK
 from jepsen.drills.checks import CHECKS, Record, failures
 from jepsen.drills.command import BY_NAME
 from jepsen.drills.monitoring import Sample
+from jepsen.drills.reminders import Arrivals
 from jepsen.drills.undone import FIXES
 from jepsen.tools.debian_programs import found
 
@@ -95,6 +96,24 @@ def test_a_fix_can_still_be_undone(name: str) -> None:
     fix = FIXES[name]
     with fix.undo():
         assert (BY_NAME[fix.drill].virtual_nodes > 0, fix.check in CHECKS) == (True, True)
+
+
+@pytest.mark.parametrize(
+    ("id", "at_ms", "now_ms", "faults"),
+    [
+        (7, 101, 101, []),
+        (7, 101, 100, ["early"]),
+        (7, 99, 101, ["out of order"]),
+        (7, 100, 101, ["out of order"]),
+        (6, 101, 101, ["changed, cancelled or replaced"]),
+    ],
+)
+def test_a_wrong_reminder_is_found(id: int, at_ms: int, now_ms: int, faults: list[str]) -> None:
+    arrivals = Arrivals(ids=[8, 7])
+    for number, (job, date_ms) in enumerate([(8, 100), (id, at_ms)]):
+        body = f"{number} {date_ms} ".ljust(64, "x")
+        arrivals.add({"job": job, "key": f"reminder-{number:07}", "body": body}, now_ms)
+    assert [*arrivals.faults] == faults
 
 
 @pytest.mark.long

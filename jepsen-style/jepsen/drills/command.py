@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from coterie.telemetry import logs
-from jepsen.drills import drill, report
+from jepsen.drills import drill, reminders, report
 from jepsen.drills.checks import Record, failures
 from jepsen.drills.clock import SkippingLoop
 from jepsen.drills.drill import Scenario
@@ -49,6 +49,14 @@ def main() -> int:
     parser.add_argument(
         "--publish", action="store_true", help="instead, copy the last results into the pages"
     )
+    parser.add_argument(
+        "--reminders",
+        type=int,
+        nargs="?",
+        const=reminders.TARGET,
+        metavar="JOBS",
+        help=f"instead, keep a backlog in containers of 2 GiB; default: {reminders.TARGET:,} jobs",
+    )
     options = parser.parse_args()
     if unknown := set(options.names) - set(BY_NAME):
         parser.error(f"unknown drill {min(unknown)}; see --help")
@@ -56,6 +64,8 @@ def main() -> int:
     out = options.out.absolute()
     if options.publish:
         return _publish(out)
+    if options.reminders:
+        return _reminders(options.reminders, out / "reminders")
     if options.undo:
         return 0 if all([_fails_without(fix, out / "undone") for fix in FIXES]) else 1  # noqa: C419 - run all
     run = partial(_run, out=out)
@@ -85,6 +95,22 @@ def _publish(out: Path) -> int:
     for file in (PAGES / "assets" / "drills").glob("*.svg"):
         file.write_text(report.chart(records[file.stem]), "utf-8")
     return 0
+
+
+def _reminders(size: int, folder: Path) -> int:
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    with (folder / "figures.txt").open("w", encoding="utf-8") as figures:
+
+        def say(line: str) -> None:
+            for stream in sys.stdout, figures:
+                print(line, file=stream, flush=True)
+
+        faults = asyncio.run(reminders.run(size, folder, say))
+        for fault in faults:
+            say(f"FAILED: {fault}")
+        say(f"{'failed' if faults else 'passed'}; the logs of the nodes are in {folder / 'logs'}")
+    return 1 if faults else 0
 
 
 def _fails_without(fix: str, out: Path) -> bool:

@@ -167,14 +167,23 @@ class Site(ABC):
 
 
 class RealSite(Site):
-    """Three processes on the testbed."""
+    """Three processes on the testbed.
+
+    Attributes:
+        groups: for nodes with a limit of memory, the files from `control_group`. They apply from the next start.
+    """
 
     def __init__(self, bed: testbed.Testbed) -> None:
         super().__init__(bed)
         self.bed = bed
+        self.groups: dict[str, Path] = {}
 
     async def start(self, *names: str) -> None:
-        await self.bed.start(*names)
+        for name in names or self.names:
+            await self.bed.start(name)
+            # Python needs far longer to start than this, so the node derives `memory_max` from the limit.
+            if name in self.groups:
+                self.groups[name].write_text(str(self.bed.pid_of(name)))
 
     async def kill(self, *names: str) -> None:
         await self.bed.kill9(*names)

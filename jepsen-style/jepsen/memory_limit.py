@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,10 +21,25 @@ def control_group(name: str, limit: int) -> Iterator[Path | None]:
             if processes is None and (own / file).exists():
                 with contextlib.suppress(OSError):
                     (group := own / f"coterie-test-{os.getpid()}-{name}").mkdir()
-                    cleanup.callback(group.rmdir)
+                    cleanup.callback(_remove, group)
                     (group / file).write_text(str(limit))
                     processes = group / "cgroup.procs"
         yield processes
+
+
+def _remove(group: Path) -> None:
+    # The child of a killed node ends a moment after it.
+    deadline_s = time.monotonic() + 10
+    while (group / "cgroup.procs").read_text() and time.monotonic() < deadline_s:
+        time.sleep(0.05)
+    group.rmdir()
+
+
+def oom_kills(processes: Path) -> int:
+    """Return how many processes the kernel has killed for memory, given the file from `control_group`."""
+    files = (processes.with_name(name) for name in ("memory.events", "memory.oom_control"))
+    lines = next(filter(Path.exists, files)).read_text().splitlines()
+    return sum(int(line.split()[1]) for line in lines if line.startswith("oom_kill "))
 
 
 def proportional_bytes(pid: int) -> int:
