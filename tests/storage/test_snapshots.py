@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import hashlib
 import os
 import pathlib
 import random
@@ -16,6 +17,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
+from unittest.mock import Mock
 
 import pytest
 
@@ -185,17 +187,33 @@ def test_a_file_under_a_wrong_name_is_refused() -> None:
         SnapshotStore(disk)
 
 
-def test_rot_after_the_start_is_found_before_any_chunk_is_given_out() -> None:
-    """The whole file is verified each time it is loaded."""
+def test_every_change_after_the_start_is_found_while_loading() -> None:
+    """Also a chunk with a matching CRC, which only a checksum of the whole file can reveal."""
+    snapshot, data = source()
+    flipped = (
+        data[:at] + bytes([data[at] ^ 1 << bit]) + data[at + 1 :]
+        for at in range(len(data))
+        for bit in range(8)
+    )
+    cut = (data[:size] for size in range(len(data)))
+    other = source([b"bad state", *NEW[1:]])[1]
     disk = SimDisk(random.Random(0))
     store = SnapshotStore(disk)
-    latest = store.write(SnapshotHead(20, 2), NEW)
-    for seed in range(100):
-        rotten = disk.copy(random.Random(0))
-        store._disk = rotten
-        rotten.flip(random.Random(seed))
+    store.write(snapshot, NEW)
+    for changed in (*flipped, *cut, data + b"x", other, other[:-32] + data[-32:]):
+        disk.unlink("snapshot-20-2.snap")
+        disk.create("snapshot-20-2.snap").append(changed)
         with pytest.raises(SnapshotCorrupt):
-            store.chunks(latest)
+            content(store)
+
+
+def test_a_start_computes_sha_256_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    disk = SimDisk(random.Random(0))
+    SnapshotStore(disk).write(SnapshotHead(20, 2), NEW)
+    sha = Mock(wraps=hashlib.sha256())
+    monkeypatch.setattr("coterie.storage.snapshots._SHA256", sha)
+    assert content(SnapshotStore(disk)) == NEW
+    assert sha.copy.call_count == 1
 
 
 def test_a_stop_at_every_byte_and_every_operation_leaves_a_whole_snapshot() -> None:

@@ -137,16 +137,14 @@ class SnapshotStore:
     def chunks(self, snapshot: SnapshotHead) -> Iterator[bytes]:
         """Return the state in its original chunks.
 
-        The whole file is verified before this returns, and each chunk again before it is returned.
+        The file was verified when it became the latest one. So this checks only the CRC of each chunk, and after the
+        last chunk that of the whole file.
 
         Raises:
             SnapshotCorrupt: may be raised at any time; the state must not be used.
             SnapshotRefused: the snapshot has been removed.
         """
-        name = self._name_of(snapshot)
-        if self._verify(name) != snapshot:
-            raise SnapshotCorrupt(name, "the file has changed")
-        return self._chunks_of(name, snapshot)
+        return self._chunks_of(self._name_of(snapshot), snapshot)
 
     def read(self, snapshot: SnapshotHead, offset: int, size: int) -> bytes:
         """Return at most `size` bytes of the file from `offset`, to be sent to a peer.
@@ -317,12 +315,12 @@ class SnapshotStore:
         return reader.finish()
 
     def _chunks_of(self, name: str, snapshot: SnapshotHead) -> Iterator[bytes]:
-        reader = SnapshotReader(name)
+        reader = SnapshotReader(name, checks_sha=False)
         for piece in self._pieces(name):
             yield from reader.feed(piece)
             self._on_loading(reader.size / snapshot.size)
         if reader.finish() != snapshot:
-            raise SnapshotCorrupt(name, "the file changed while it was read")
+            raise SnapshotCorrupt(name, "the file has changed since it was verified")
 
 
 class SnapshotReceiver:
@@ -655,18 +653,21 @@ class SnapshotReader:
 
     Args:
         earlier_format: a format that is accepted beside the current one.
+        checks_sha: False for a file that was verified before; compare the result of `finish` instead.
 
     Attributes:
         format: the format of the file, known when its head is read.
     """
 
-    def __init__(self, name: str, earlier_format: int | None = None) -> None:
+    def __init__(
+        self, name: str, earlier_format: int | None = None, *, checks_sha: bool = True
+    ) -> None:
         self.size = 0
         self.format = FORMAT
         self._earlier_format = earlier_format
         self._name = name
         self._crc = 0
-        self._sha = _SHA256.copy()
+        self._sha = _SHA256.copy() if checks_sha else None
         self._rest = bytearray()
         self._head: SnapshotHead | None = None
         self._count = 0
@@ -728,11 +729,11 @@ class SnapshotReader:
         taken: int = _FRAME.size + length
         if ready < taken:
             return 0
-        framed = bytes(rest[at : at + taken])
-        chunk = framed[_FRAME.size :]
+        with memoryview(rest) as view:
+            chunk = bytes(view[at + _FRAME.size : at + taken])
         if crc32(chunk, self._count) != crc:
             raise SnapshotCorrupt(self._name, f"the checksum of chunk {self._count} is wrong")
-        self._sha.update(framed)
+        self._hash(_FRAME.pack(length, crc), chunk)
         self._count += 1
         chunks.append(chunk)
         return taken
@@ -755,19 +756,24 @@ class SnapshotReader:
             raise SnapshotCorrupt(self._name, "the checksum of the head is wrong")
         members = data[_HEAD.size : end]
         self._head = SnapshotHead(index, term, level=level, members=members)
-        self._sha.update(data[: end + _CRC.size])
+        self._hash(data[: end + _CRC.size])
         return end + _CRC.size
 
     def _read_end(self, data: bytes) -> int:
         if len(data) < _END_BYTES:
             return 0
-        self._sha.update(data[:-_SHA_BYTES])
-        if data[-_SHA_BYTES:] != self._sha.digest():
+        self._hash(data[:-_SHA_BYTES])
+        if self._sha is not None and data[-_SHA_BYTES:] != self._sha.digest():
             raise SnapshotCorrupt(self._name, "the checksum of the file is wrong")
         if _COUNT.unpack_from(data, _FRAME.size)[0] != self._count:
             raise SnapshotCorrupt(self._name, f"the number of chunks is wrong: {self._count}")
         self._ended = True
         return _END_BYTES
+
+    def _hash(self, *parts: bytes) -> None:
+        if self._sha is not None:
+            for part in parts:
+                self._sha.update(part)
 
 
 # ---- child process --------------------------------------------------------------------------
