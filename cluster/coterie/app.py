@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import math
 import os
 import random
 import resource
@@ -14,7 +15,7 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 from urllib.parse import urlsplit
 
 import structlog
@@ -44,7 +45,7 @@ from coterie.node.measures import RecentTotals, Totals
 from coterie.node.peers import NodeStatus, round_trip_problems
 from coterie.node.replay import ReplayDiffers
 from coterie.node.settings import NodeSettings
-from coterie.replication.engine import EngineSettings, check_library, use_clock
+from coterie.replication.engine import EngineSettings, RestartNeeded, check_library, use_clock
 from coterie.replication.guard import EngineFault, LogsDiverged
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
 from coterie.storage.identity import Identity, IdentityMismatch, OtherFormat, check_format
@@ -68,6 +69,11 @@ EXIT_ADDRESS = 71
 _FILES = 65_536
 _FILES_ON_MACOS = 10_240
 
+SWAP_BYTES_MAX = 4 << 20
+"""The counted memory of a state that loads in about 50 ms. For a larger one, a follower restarts to load a snapshot."""
+
+_STOP_SIGNALS = signal.SIGTERM, signal.SIGINT
+
 CLOCKS_S = 5.0
 """Interval between two comparisons of the nodes' wall clocks, and of their round trips."""
 
@@ -76,6 +82,8 @@ log = structlog.get_logger("coterie")
 
 def serve(config: Config) -> int:
     """Run one node until it receives SIGTERM or SIGINT.
+
+    The node owns the process, and may execute its command line again. To embed a node, use `App`.
 
     Returns:
         the exit code of the process; 0 after SIGTERM or SIGINT.
@@ -135,10 +143,16 @@ def _run(main: Coroutine[Any, Any, int]) -> int:
 
 
 async def _serve(config: Config, disk: OsDisk) -> int:
-    stopping = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stopping.set)
-    app = App(config, disk)
+    stopping, is_signalled = asyncio.Event(), False
+
+    def on_signal() -> None:
+        nonlocal is_signalled
+        is_signalled = True
+        stopping.set()
+
+    for number in _STOP_SIGNALS:
+        asyncio.get_running_loop().add_signal_handler(number, on_signal)
+    app = App(config, disk, on_restart=stopping.set)
     try:
         await app.start()
         await app.run(stopping)
@@ -146,14 +160,41 @@ async def _serve(config: Config, disk: OsDisk) -> int:
         await app.drain()
     finally:
         await app.stop()
+    if not is_signalled:
+        # The next program would not know of a signal that a handler has taken. So later signals end the
+        # process, and the loop reports earlier ones while this waits for the log.
+        for number in _STOP_SIGNALS:
+            signal.signal(number, signal.SIG_DFL)
+        await asyncio.to_thread(_finish_log)
+        if not is_signalled:
+            _restart()
     log.info("stopped", node=config.node)
     return 0
 
 
-class App:
-    """The node, the gateway and the fronts of one process. Create it in the running event loop."""
+def _restart() -> NoReturn:
+    """Run the command line again in this process, whose supervisor notices nothing.
 
-    def __init__(self, config: Config, disk: OsDisk) -> None:
+    This closes all descriptors that the node has opened, also the lock of the data folder.
+    """
+    try:
+        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - our own command line
+    except OSError as error:
+        _die(error)
+
+
+class App:
+    """The node, the gateway and the fronts of one process. Create it in the running event loop.
+
+    Args:
+        on_restart: called when the node has stopped its rounds, because only a new start can load a large snapshot.
+            Without it, the node never restarts, and needs memory for two states.
+    """
+
+    def __init__(
+        self, config: Config, disk: OsDisk, on_restart: Callable[[], None] | None = None
+    ) -> None:
+        self._on_restart = on_restart
         self._config = config
         memory_max = memory_max_of(config)
         identity = Identity.open(
@@ -171,7 +212,7 @@ class App:
             config.http.host, config.http.port, http_tls.server if http_tls else None, monotonic
         )
         self._driver = Driver(
-            node_settings(config, memory_max),
+            node_settings(config, memory_max, SWAP_BYTES_MAX if on_restart else math.inf),
             identity=identity,
             disk=disk,
             dumper=ForkDumper,
@@ -179,7 +220,7 @@ class App:
             connect_to={address: str(proxy) for address, proxy in config.connect_to.items()},
             secrets=self._secrets.keys,
             on_loading=loading.report,
-            on_fatal=_die,
+            on_fatal=self._on_fatal,
             rng=random.Random(secrets.randbits(64)),
             memory=lambda: resident.measure(self._counted_bytes()) / memory_max,
             storage=lambda engine: measure_storage(engine, disk),
@@ -289,24 +330,33 @@ class App:
         await self._driver.stop()
         fronts = [front.stop(grace_s=1.0) for front in self._fronts.values()]
         await asyncio.gather(self._gateway.stop(grace_s=1.0), *fronts)
+        # The child of a backup would outlive a restart.
+        self._node.end_backup()
         self._front_access.audit.summarize()
         if self._exporting is not None:
             self._exporting.cancel()
             await asyncio.wait([self._exporting])
+
+    def _on_fatal(self, error: BaseException) -> None:
+        if not isinstance(error, RestartNeeded) or self._on_restart is None:
+            _die(error)
+        log.info(
+            "restarting to load a snapshot",
+            reason="this node is far behind its leader, and a restart frees the memory of its old state",
+            index=error.snapshot.index,
+            bytes=error.snapshot.size,
+        )
+        self._on_restart()
 
     def _counted_bytes(self) -> int:
         return self._node.machine.bytes_max + self._node.engine.journal.memory_bytes
 
     def _collect_often(self) -> None:
         self._collector.collect_young()
-        # A second state in memory would look like garbage.
-        if not self._node.health.has_two_states:
-            self._collector.collect_replaced(self._node.engine.snapshots_installed)
-            self._collector.collect_large(self._node.settings.memory_max)
+        self._collector.collect_large(self._node.settings.memory_max)
 
     def _collect_old(self) -> None:
-        if not self._node.health.has_two_states:
-            self._collector.collect_old(self._node.machine.objects)
+        self._collector.collect_old(self._node.machine.objects)
 
     def _measure(self) -> None:
         counters = self._node.counters
@@ -416,7 +466,9 @@ def memory_max_of(config: Config) -> int:
     return memory_max
 
 
-def node_settings(config: Config, memory_max: int) -> NodeSettings:
+def node_settings(
+    config: Config, memory_max: int, swap_bytes_max: float = math.inf
+) -> NodeSettings:
     """Return the settings of the node and its engine."""
     # Members need a second to dial, and five round trips to connect.
     listen_first = 1.0 + 5 * config.round_trip_ms / 1000
@@ -448,6 +500,7 @@ def node_settings(config: Config, memory_max: int) -> NodeSettings:
             snapshot_entries=config.snapshot_entries,
             snapshot_bytes=min(config.snapshot_bytes, memory_max // LOG_PART),
             transfer_log_bytes=memory_max // LOG_PART,
+            swap_bytes_max=swap_bytes_max,
         ),
     )
 
@@ -539,7 +592,7 @@ def log_round_trips(nodes: Sequence[NodeStatus], logged: set[str]) -> None:
     logged.update(problems)
 
 
-def _die(error: BaseException) -> None:
+def _die(error: BaseException) -> NoReturn:
     """End the process immediately: its memory may contain data that is not on disk."""
     code = EXIT_DATA
     if isinstance(error, LevelNotSupported):
@@ -553,6 +606,10 @@ def _die(error: BaseException) -> None:
     else:
         log.critical("fatal error: this node stops", exc_info=error)
         code = EXIT_FATAL
+    _finish_log()
+    os._exit(code)
+
+
+def _finish_log() -> None:
     if isinstance(sys.stderr, LogQueue):
         sys.stderr.finish(logs.DRAIN_S)
-    os._exit(code)

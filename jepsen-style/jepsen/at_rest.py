@@ -34,7 +34,7 @@ KEPT: Final[Mapping[str, str]] = {
         "_SyncObj__otherNodes _SyncObj__readonlyNodes _SyncObj__connectedNodes "
         "_SyncObj__lastResponseTime _SyncObj__raftMatchIndex _SyncObj__raftNextIndex"
     ),
-    "LeaderState": "pipelines responded_at counts_from",
+    "LeaderState": "pipelines sent_snapshots responded_at counts_from",
     "LeaderTerm": "preferred_at",
     "MembersLog": "_indexes _members",
     "Node": "_handlers _listeners",

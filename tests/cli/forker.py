@@ -86,6 +86,11 @@ def _become(streams: str, folder: str, arguments: list[str], environment: dict[s
     os.environ.clear()
     os.environ.update(environment)
     sys.argv = arguments
+    # A node that restarts must not execute the forker.
+    sys.orig_argv = [
+        sys.executable,
+        *(["-m", *arguments] if arguments[0] == "coterie" else arguments[1:]),
+    ]
     desk = environment.get("DESK")
     if desk and Path("/proc/self/fd/1").readlink().is_relative_to(desk):
         # Flush each line, as on a terminal.

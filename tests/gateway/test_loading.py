@@ -8,6 +8,8 @@ import itertools
 import random
 import socket
 
+from structlog.testing import capture_logs
+
 from coterie.cli.admin.status import request_states
 from coterie.gateway.loading import LoadingProgress
 from coterie.launcher.cluster import members_on_free_ports
@@ -31,3 +33,11 @@ async def test_status_shows_it_and_the_address_is_free_afterwards() -> None:
         next(store.chunks(store.write(SnapshotHead(5, 1), [bytes(1 << 20), bytes((1 << 20) + 9)])))
         await until(is_shown)
     socket.create_server(address).close()
+
+
+def test_a_snapshot_that_a_running_node_loads_is_not_reported() -> None:
+    loading = LoadingProgress("127.0.0.1", 0, None, clock=itertools.count(step=5).__next__)
+    loading.close()
+    with capture_logs() as lines:
+        loading.report(0.5)
+    assert lines == []

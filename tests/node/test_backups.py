@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import select
 import tempfile
 
@@ -58,6 +59,19 @@ async def test_a_slow_download_delays_no_snapshot(nodes: Nodes) -> None:
     put(nodes, 20)
     nodes.until(lambda: nodes["a"].engine.first_index > 1)
     download(backup)
+
+
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_no_process_of_a_backup_outlives_a_restart(nodes: Nodes, is_closed: bool) -> None:
+    """Not even as a zombie, for which the next program would never wait."""
+    backup = nodes["a"].backup()
+    if is_closed:
+        backup.close()
+    nodes["a"].end_backup()
+    with pytest.raises(ChildProcessError):
+        os.waitpid(backup._pid, os.WNOHANG)
+    if not is_closed:
+        backup.close()
 
 
 def test_without_disk_space_a_download_has_time_until_the_log_has_doubled(nodes: Nodes) -> None:

@@ -9,7 +9,6 @@ import weakref
 
 import pytest
 
-from coterie.api.locks import AcquireLock
 from coterie.host.memory import resident_bytes
 from coterie.machine.machine import Machine
 from coterie.node.garbage import Collector, dismantle
@@ -46,44 +45,20 @@ def test_few_blocks_are_collected_once_when_the_process_exceeds_its_limit() -> N
         assert (garbage() is None) == is_collected
 
 
-def test_a_replaced_state_is_freed_in_steps() -> None:
-    drive = Drive()
-    drive.ask(*(AcquireLock(session, session) for session in drive.open(*[1_000] * 12_000)))
-    gc.collect()
-    empty = sys.getallocatedblocks()
-    machine = Machine.load(drive.machine.dump())
-    blocks = full = sys.getallocatedblocks() - empty
-    for _ in dismantle(machine):
-        before, blocks = blocks, sys.getallocatedblocks() - empty
-        assert before - blocks < full / 5
-    assert gc.collect() == 0  # This empties the free lists, whose blocks count as allocated.
-    assert sys.getallocatedblocks() - empty < full / 10
-
-
 @pytest.mark.parametrize("flood", FLOODS)
 def test_nothing_remains_of_a_replaced_state(flood: str) -> None:
     """Not even a cycle through records that the collector does not track."""
-    collector, drive = Collector(), Drive()
+    drive = Drive()
     prepare_floods(drive, pools=500)
     client = Client(drive, "ann")
     for number in range(500):
         client.send(FLOODS[flood](client, number))
     blocks = []
-    for states in 1, 2:  # The first one fills caches.
-        list(dismantle(Machine.load(drive.machine.dump())))
-        collector.collect_replaced(states)
+    for _ in range(2):  # The first one fills caches.
+        dismantle(Machine.load(drive.machine.dump()))
+        gc.collect()
         blocks.append(sys.getallocatedblocks())
     assert blocks[1] - blocks[0] < 400
-
-
-def test_each_replaced_state_causes_one_collection() -> None:
-    collector = Collector()
-    for states, is_collected in (0, False), (1, True), (1, False), (3, True):
-        garbage = weakref.ref(cycle := Cycle(1))
-        collector.collect_young()
-        del cycle
-        collector.collect_replaced(states)
-        assert (garbage() is None) == is_collected
 
 
 def test_dismantling_changes_no_other_state_and_no_events(rng: random.Random) -> None:
@@ -95,5 +70,5 @@ def test_dismantling_changes_no_other_state_and_no_events(rng: random.Random) ->
         assert copy.apply(index, entry) == answers
         walk.read(answers)
         old, copy = copy, Machine.load(copy.dump())
-        list(dismantle(old))
+        dismantle(old)
         assert list(old.history.after(index - 1)) == list(machine.history.after(index - 1))

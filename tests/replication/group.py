@@ -20,7 +20,7 @@ from pysyncobj import syncobj
 
 from coterie.replication.application import ProposalResult
 from coterie.replication.base import MEMBERS
-from coterie.replication.engine import Engine, EngineSettings, use_clock
+from coterie.replication.engine import Engine, EngineSettings, RestartNeeded, use_clock
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import Dump, InlineDumper, SnapshotStore
 from coterie.wire import frames
@@ -50,7 +50,6 @@ class FakeMachine:
         self.queue: deque[bytes] = deque()
         self.outcomes: list[tuple[bytes, ProposalResult]] = []
         self.loads: list[int] = []
-        self.discarded = 0
         self.has_copy = False
         self.raise_on: bytes | None = None
         self.raise_on_outcome: bytes | None = None
@@ -106,8 +105,9 @@ class FakeMachine:
     def on_dump(self) -> None:
         pass
 
-    def discard(self, rows: object) -> None:
-        self.discarded += 1
+    @property
+    def state_bytes(self) -> int:
+        return sum(map(len, self.payloads))
 
     level = newest_level = 1
 
@@ -605,6 +605,8 @@ class Group(Network):
             yield
         except Stopped:
             self.crash(name, power=True)
+        except RestartNeeded:
+            self.crash(name, power=False)  # The test decides when it is back.
 
     # ---- common steps -----------------------------------------------------------------------
 

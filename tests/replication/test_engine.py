@@ -11,9 +11,8 @@ import itertools
 import json
 import pickle
 import random
-import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,7 +20,6 @@ from coterie.replication.application import ProposalResult
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
 from coterie.replication.library import use_clock
-from coterie.storage.background import in_thread, inline
 from coterie.storage.disk import DiskFailed
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import SnapshotStore
@@ -39,7 +37,16 @@ from coterie.wire.frames import (
     VoteRequest,
     VoteResponse,
 )
-from tests.replication.group import STEP_S, Group, Make, Packet, carries, numbered
+from tests.replication.group import (
+    STEP_S,
+    FakeMachine,
+    Group,
+    Make,
+    Packet,
+    Rule,
+    carries,
+    numbered,
+)
 
 SMALL = EngineSettings(
     window=100, snapshot_entries=20, snapshot_chunk_bytes=100, snapshot_window_bytes=300
@@ -1290,46 +1297,96 @@ def test_a_snapshot_arrives_through_loss_duplicates_and_disorder(make: Make, see
     assert group.engine("b").snapshots_installed == 1
 
 
-@pytest.mark.parametrize("meanwhile", ["nothing", "another leader", "restart"])
-def test_a_follower_responds_while_it_decodes_a_snapshot(make: Make, meanwhile: str) -> None:
-    """It replaces and confirms nothing until the state is decoded."""
-    group = make(settings=SMALL)
-    far_behind(group)
-    engine, may_decode = group.engine("b"), threading.Event()
-    engine._background = lambda work: in_thread(lambda: may_decode.wait() and work())
-    group.until(lambda: engine.is_decoding)
-    group.crash("c" if meanwhile == "nothing" else "a")
-    group.run(5.0)
-    assert group.leader == ("a" if meanwhile == "nothing" else "c")
-    assert (engine.snapshots.latest, group.machine("b").loads) == (None, [])
-    may_decode.set()
-    assert engine._decoding is not None
-    engine._decoding.result()
-    if meanwhile == "restart":
-        group.restart("b")
-    group.until(lambda: group.machine("b").payloads == numbered(100), within=10.0)
-    assert not group.engine("b").is_decoding
+RESTARTS = dataclasses.replace(SMALL, swap_bytes_max=0)
 
 
-def test_a_follower_has_one_further_copy_of_the_state(make: Make) -> None:
-    """Decoding waits for a backup, and for the thread of a cancelled transfer, whose result is freed."""
-    group = make(settings=SMALL)
+def until_b_ends_for_a_snapshot(group: Group) -> None:
+    """Let b acknowledge some entries, miss many, and receive a snapshot that needs a restart."""
+    group.elect("a")
+    group.commit(*numbered(50, "old"))
     far_behind(group)
-    engine, machine, threads = group.engine("b"), group.machine("b"), [Future()]
-    engine._background = lambda work: threads.pop() if threads else inline(work)
-    first, machine.has_copy = threads[0], True
-    group.until(engine.needs_copy)
-    group.run(0.5)
-    assert not engine.is_decoding
-    machine.has_copy = False
-    group.until(lambda: engine.is_decoding)
-    engine._drop_receiving()
-    group.until(engine.needs_copy)
-    group.run(0.5)
-    assert machine.loads == []
-    first.set_result([])
+    group.until(lambda: "b" not in group.running)
+
+
+@pytest.mark.parametrize(
+    ("own_bytes", "swap_bytes_max", "restarts"),
+    [(0, 100_000, False), (100_001, 100_000, True), (0, 1_000, True)],
+    ids=["both small", "own large", "received large"],
+)
+def test_a_follower_restarts_unless_both_states_are_small(
+    make: Make, monkeypatch: pytest.MonkeyPatch, own_bytes: int, swap_bytes_max: int, restarts: bool
+) -> None:
+    monkeypatch.setattr(FakeMachine, "state_bytes", own_bytes)
+    group = make(settings=dataclasses.replace(SMALL, swap_bytes_max=swap_bytes_max))
+    far_behind(group)
     group.until(group.is_level)
-    assert machine.discarded == 1
+    assert ("b" not in group.running) == restarts
+    assert len(group.machine("b").loads) == (not restarts)
+
+
+def test_the_start_loads_only_the_received_snapshot(make: Make) -> None:
+    group = make(settings=RESTARTS)
+    until_b_ends_for_a_snapshot(group)
+    engine = group.start("b")
+    assert group.machine("b").loads == [group.engine("a").snapshots.latest.index]
+    group.until(group.is_level)
+    assert engine.snapshots_installed == 1
+    assert group.machine("b").log == group.machine("a").log
+
+
+def test_a_restart_ends_the_snapshot_that_the_follower_writes(make: Make) -> None:
+    group = make(settings=RESTARTS)
+    far_behind(group)
+    dumper = group.members["b"].dumper
+    dumper.cancel = Mock()
+    group.until(lambda: "b" not in group.running)
+    dumper.cancel.assert_called_once()
+
+
+@pytest.mark.parametrize("fault", ["damaged", "invalid"])
+def test_a_received_snapshot_that_cannot_be_loaded_replaces_nothing(make: Make, fault: str) -> None:
+    """The start fails, so the node does not restart itself for the same snapshot again and again."""
+    group = make(settings=RESTARTS)
+    until_b_ends_for_a_snapshot(group)
+    with pytest.MonkeyPatch.context() as patch:
+        if fault == "damaged":
+            group.disk("b").unlink("snapshot.received")
+            group.disk("b").create("snapshot.received").append(b"x" * 100)
+        else:
+            patch.setattr(FakeMachine, "decode", Mock(side_effect=ValueError("invalid snapshot")))
+        with pytest.raises(EngineFault, match="from the leader cannot be loaded"):
+            group.start("b")
+    engine = group.start("b")
+    kept = group.machine("b").payloads + [command[1:] for command, _, _ in engine.journal]
+    assert set(numbered(50, "old")) <= set(kept)
+    assert engine.snapshots_installed == 0
+
+
+def test_the_log_waits_for_a_follower_that_restarts(make: Make) -> None:
+    """It is disconnected and silent, but would need one snapshot after the other without these entries."""
+    group = make(settings=RESTARTS)
+    until_b_ends_for_a_snapshot(group)
+    group.run(30.0)
+    group.commit(*numbered(10 * SMALL.snapshot_entries, "q"))
+    group.start("b")
+    group.until(group.is_level)
+    assert "b" in group.running
+    leader = group.engine("a")
+    group.until(lambda: leader.applied_index - leader.first_index < SMALL.snapshot_entries)
+
+
+def test_the_log_stops_waiting_for_a_restart_when_it_has_no_memory(make: Make) -> None:
+    group = make(settings=dataclasses.replace(RESTARTS, snapshot_bytes=5_000))
+    until_b_ends_for_a_snapshot(group)
+    group.commit(*numbered(100, "q"))
+    for payload in numbered(50, "r"):
+        group.commit(payload)
+        assert group.engine("a").journal.memory_bytes < 5_500
+
+
+def delay_snapshot(group: Group) -> Rule:
+    """Let b respond to heartbeats, but get no chunks."""
+    return group.drop(lambda p: carries(Snapshot, target="b")(p) and bool(p.message.data))
 
 
 @pytest.mark.parametrize(("is_slow", "share"), [(False, 1), (True, 2)])
@@ -1337,7 +1394,8 @@ def test_the_memory_of_the_log_is_limited(make: Make, is_slow: bool, share: int)
     """A follower that responds may double it."""
     group = make(settings=EngineSettings(snapshot_bytes=5_000))
     far_behind(group)
-    group.machine("b").has_copy = is_slow
+    if is_slow:
+        delay_snapshot(group)
     group.run(1.0)
     sizes = []
     for payload in numbered(70, "q"):
@@ -1351,14 +1409,14 @@ def test_a_slow_follower_needs_one_snapshot_while_the_log_has_memory(make: Make)
     """Otherwise, it would load one after the other for as long as clients write."""
     group = make(settings=SMALL)
     far_behind(group)
-    group.machine("b").has_copy = True
-    group.until(group.engine("b").needs_copy)
+    delay = delay_snapshot(group)
+    group.until(lambda: delay.caught)
     leader = group.engine("a")
     for payload in numbered(10 * SMALL.snapshot_entries, "q"):
         group.propose("a", payload)
         group.until(lambda: not group.machine("a").queue)
         assert not leader.needs_copy(), "backups would wait"
-    group.machine("b").has_copy = False
+    delay.end()
     group.until(group.is_level)
     assert group.engine("b").snapshots_installed == 1
     group.until(lambda: leader.applied_index - leader.first_index < SMALL.snapshot_entries)
@@ -1377,13 +1435,13 @@ def test_the_log_waits_longer_for_a_large_snapshot(
     group.isolate("b", noticed=True)
     group.propose("a", *numbered(20, "p" * 500))
     group.until(lambda: group.engine("a").first_index > 15)
-    group.machine("b").has_copy = True
     group.heal()
-    group.until(group.engine("b").needs_copy)
+    delay = delay_snapshot(group)
+    group.until(lambda: delay.caught)
     for payload in numbered(20, "q" * 500):
         group.propose("a", payload)
         group.until(lambda: not group.machine("a").queue)
-    group.machine("b").has_copy = False
+    delay.end()
     group.until(group.is_level)
     assert group.engine("b").snapshots_installed == snapshots
 

@@ -251,7 +251,7 @@ def test_a_stop_at_every_byte_and_every_operation_leaves_a_whole_snapshot() -> N
 
 @pytest.mark.parametrize("piece", [1, 7, 100, 10_000])
 def test_a_snapshot_arrives_in_pieces(disk: Disk, piece: int) -> None:
-    """The snapshot is the latest only after the transfer is finished, whatever the size of the
+    """The snapshot is the latest only after it was decoded, whatever the size of the
     pieces.
     """
     snapshot, data = source()
@@ -263,7 +263,10 @@ def test_a_snapshot_arrives_in_pieces(disk: Disk, piece: int) -> None:
         taken = data[wanted : wanted + piece]
         assert receiving.append(wanted, taken) == wanted + len(taken)
         assert store.latest == old
-    assert receiving.finish() == snapshot == store.latest
+    receiving.finish()
+    assert store.latest == old
+    assert store.install_received(list) == NEW
+    assert store.latest == snapshot
     assert content(store) == NEW
     assert content(SnapshotStore(disk)) == NEW
     assert disk.names() == ["snapshot-20-2.snap"]
@@ -277,13 +280,13 @@ def test_pieces_at_a_wrong_offset_are_dropped(disk: Disk) -> None:
     assert receiving.append(0, data[:50]) == 50
     assert receiving.append(60, data[60:]) == 50
     assert receiving.append(50, data[50:]) == snapshot.size
-    assert receiving.finish() == snapshot
+    receiving.finish()
 
 
-def take_all(receiving: SnapshotReceiver, data: bytes) -> SnapshotHead:
+def take_all(receiving: SnapshotReceiver, data: bytes) -> None:
     """Transfer a file in one piece."""
     receiving.append(0, data)
-    return receiving.finish()
+    receiving.finish()
 
 
 def test_every_flipped_bit_of_a_transfer_leaves_the_old_snapshot() -> None:
@@ -338,7 +341,8 @@ def test_a_new_transfer_ends_the_one_before(disk: Disk) -> None:
         first.append(50, data[50:])
     first.abort()
     second.append(0, newer_data)
-    assert second.finish() == newer
+    second.finish()
+    assert store.install_received(list) == [b"newer"]
     with pytest.raises(SnapshotRefused, match="has ended"):
         second.finish()
     assert disk.names() == ["snapshot-30-2.snap"]
@@ -379,6 +383,7 @@ def test_a_stop_in_a_transfer_leaves_a_whole_snapshot() -> None:
         for at in range(0, len(data), 100):
             receiving.append(at, data[at : at + 100])
         receiving.finish()
+        store.install_received(list)
 
     disk = SimDisk(random.Random(0))
     SnapshotStore(disk).write(SnapshotHead(10, 1), OLD)
@@ -396,7 +401,9 @@ def test_a_stop_in_a_transfer_leaves_a_whole_snapshot() -> None:
         for seed in range(20):
             left = died.copy(random.Random(seed))
             left.crash(power=True)
-            found = content(SnapshotStore(left))
+            store = SnapshotStore(left)
+            store.install_received(list)
+            found = content(store)
             assert found == NEW or (found == OLD and not finished), f"stop {number}, seed {seed}"
     assert number > 8
 

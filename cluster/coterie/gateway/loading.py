@@ -36,9 +36,9 @@ class LoadingProgress:
         self._closed: Future[None] = Future()
 
     def report(self, share: float) -> None:
-        """Note the share of the snapshot that is loaded."""
+        """Note the share of the snapshot that is loaded. After `close`, this has no effect."""
         self._percent = int(100 * share)
-        if self._clock() >= self._report_at:
+        if self._clock() >= self._report_at and not self._closed.done():
             self._report_at = self._clock() + _EVERY_S
             _log.info("loading the snapshot", percent=self._percent)
             self._serving = self._serving or in_thread(lambda: asyncio.run(self._serve()))

@@ -46,7 +46,7 @@ class Backups:
             raise errors.Overloaded(
                 "another backup of this node is in progress; use another node, or wait"
             )
-        if engine.has_copy() or replica.has_replaced_state:
+        if engine.has_copy():
             self._waits_until, replica.is_backing_up = now + _TURN_S, True
             return None
         if engine.needs_copy() and now >= self._waits_until:
@@ -71,6 +71,13 @@ class Backups:
             self._replica.is_backing_up = now < self._waits_until
         elif stream.is_open and stream.spool is None and self._engine.needs_copy():
             stream.kill("the download is too slow, and the disk has no room for a temporary file")
+
+    def close(self) -> None:
+        """End the process of a backup, and wait for it."""
+        if self._stream is not None and self._stream.is_running:
+            if self._stream.is_open:
+                self._stream.kill()
+            self._stream.wait()
 
     def _info(self) -> BackupInfo:
         machine = self._replica.machine

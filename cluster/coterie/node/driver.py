@@ -59,7 +59,7 @@ class Driver:
         secrets: see `Admission`.
         on_loading, memory, storage: see `Node`.
         on_fatal: called once with the exception that ended a round. It must stop the process, or at
-            least this node.
+            least this node. After `RestartNeeded`, it must start it again.
     """
 
     def __init__(
@@ -156,7 +156,7 @@ class Driver:
             if node.engine.is_leader:
                 await asyncio.sleep(_RETRY_S)
         # Polling costs nothing while the process runs normally.
-        while node.in_progress and self._loop.time() < deadline:  # noqa: ASYNC110
+        while node.in_progress and not self._is_stopped and self._loop.time() < deadline:  # noqa: ASYNC110
             await asyncio.sleep(0.005)
 
     def _can_hand_over(self) -> bool:
@@ -296,6 +296,6 @@ class Driver:
 
 
 def _in_thread(work: Callable[[], Any]) -> Future[Any]:
-    """Load a snapshot or a backup in a thread."""
+    """Load a backup in a thread."""
     converting.prepare(BackupInfo, Members)
     return in_thread(work)

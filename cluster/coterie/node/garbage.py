@@ -9,7 +9,6 @@ from __future__ import annotations
 import gc
 import sys
 from collections import deque
-from collections.abc import Iterator
 
 from sortedcontainers import SortedList
 
@@ -20,7 +19,6 @@ _BLOCKS_PER_OBJECT = 20
 """Blocks of memory that an object of the state needs at most; usually it needs half of them."""
 
 _GARBAGE_BLOCKS = 250_000
-_FREED_PER_STEP = 2_000
 
 
 class Collector:
@@ -29,7 +27,6 @@ class Collector:
     def __init__(self) -> None:
         self._unexplained = sys.getallocatedblocks()
         self._least_resident = 0
-        self._replaced_states = 0
 
     def take_over(self) -> None:
         """Stop the full collections of this process. Call this before the state is loaded."""
@@ -55,19 +52,6 @@ class Collector:
             gc.collect()
             self._unexplained = max(self._unexplained, sys.getallocatedblocks() - explained)
 
-    def collect_replaced(self, states: int) -> None:
-        """Free what `dismantle` has left of a state, if there is a new one. Call this about once a second.
-
-        The rest can be few blocks, but they are spread over all the memory of that state, and keep it resident.
-
-        Args:
-            states: number of states that snapshots have replaced since the start. All must be dismantled.
-        """
-        if states > self._replaced_states:
-            self._replaced_states = states
-            gc.collect()
-            release_freed()
-
     def collect_large(self, memory_max: int) -> None:
         """Examine all objects if the process has grown beyond its limit. Call this about once a second.
 
@@ -81,11 +65,11 @@ class Collector:
             self._least_resident = resident_bytes()
 
 
-def dismantle(machine: Machine) -> Iterator[bool]:
-    """Empty the tables of a state that is no longer used; yield True after each millisecond of work.
+def dismantle(machine: Machine) -> None:
+    """Empty the tables of a state that is no longer used.
 
-    The records in the tables are not changed, nor are events and rights, which others may still read.
-    So records with cycles remain, such as a tube and its timer; see `Collector.collect_replaced`.
+    The garbage collector does not track jobs, so it would never free the cycles through them. The records in the
+    tables are not changed, nor are events and rights, which others may still read.
     """
     found: list[object] = [machine.core, *machine.primitives]
     seen = {id(one) for one in (*found, machine.core.events)}
@@ -93,10 +77,9 @@ def dismantle(machine: Machine) -> Iterator[bool]:
     for one in found:
         if isinstance(one, dict | list | set | deque | SortedList):
             pop = one.popitem if isinstance(one, dict) else one.pop
+            # One by one, so that a restore in a thread does not stop the event loop.
             while one:
                 pop()
-                if len(one) % _FREED_PER_STEP == _FREED_PER_STEP - 1:
-                    yield True
         elif type(one).__module__.startswith("coterie.machine."):
             parts = vars(one).values() if hasattr(one, "__dict__") else gc.get_referents(one)
             found += [part for part in parts if id(part) not in seen]

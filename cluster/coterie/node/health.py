@@ -119,11 +119,6 @@ class Health:
         return None if self._storage is None else self._storage.missing_file
 
     @property
-    def has_two_states(self) -> bool:
-        """Whether a received or a replaced state is in memory beside the current one."""
-        return self._engine.is_decoding or self._replica.has_replaced_state
-
-    @property
     def has_disk_space(self) -> bool:
         """Whether there is room for writes that could wait. A write that fails ends the process."""
         return self._storage is None or self._storage.disk_free_bytes > JOURNAL_ROOM_BYTES
@@ -264,9 +259,7 @@ class Health:
                 "data files were deleted or replaced: run coterie backup now, and do not restart this node before",
                 extra={"file": self.missing_file},
             )
-        # A second state takes the room of a snapshot's child, so the last guard must not count it again.
-        if not self.has_two_states:
-            self._memory = self._measure_memory()
+        self._memory = self._measure_memory()
         reports = self._peers.reports(now, engine.members_index)
         reports[self._settings.node] = Report(
             self._memory, self._storage, True, self._settings.memory_max

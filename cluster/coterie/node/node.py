@@ -68,8 +68,8 @@ class Node:
         send: sends one frame to a peer, and may drop it. push: sends buffered frames immediately,
             because a disk sync follows.
         dumper: creates the writer for this node's snapshots.
-        background: runs the decoding of received snapshots.
-        on_loading: called here with the share of its own snapshot that the node has loaded.
+        background: prepares the first state of a restored cluster.
+        on_loading: called with the share of a snapshot that the node has loaded.
         wake: called if a round should follow soon.
         follow: called with the addresses to dial, whenever the connections must be checked again.
         memory: returns the resident memory, as a share of `memory_max`.
@@ -141,7 +141,6 @@ class Node:
             journal=journal,
             snapshots=snapshots,
             dumper=dumper(snapshots),
-            background=background,
             application=replica,
             rng=rng,
             settings=settings.engine,
@@ -424,6 +423,10 @@ class Node:
         self._founding.close()
         self.engine.close()
 
+    def end_backup(self) -> None:
+        """End the process of a backup, and wait for it. Call this when no client reads the backup any more."""
+        self._backups.close()
+
     # ---- the round
 
     def round(self) -> float:
@@ -432,7 +435,8 @@ class Node:
         Returns:
             seconds until the next round is due; 0 means immediately.
         Raises:
-            Exception: any exception is fatal; the process must stop.
+            RestartNeeded: the process must start again; see `EngineSettings.swap_bytes_max`.
+            Exception: any other exception is fatal; the process must stop.
         """
         if self.begin_round():
             self.wait_for_disk()
@@ -451,9 +455,6 @@ class Node:
         now = self.health.round_at = self._clock()
         self._proposer.begin_round(now)
         self.counters.rounds += 1
-        if replica.has_replaced_state:
-            replica.free_replaced_state()
-            self._wake()  # Snapshots and backups wait for this.
         inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
         for sender, frame in inbox:
             self._on_frame(sender, frame, now)

@@ -228,7 +228,7 @@ def first_state(
     try:
         renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
         chunks.extend(snapshot.encode(machine.dump()))
-        deque(dismantle(machine), maxlen=0)
+        dismantle(machine)
         # Loaded again, so that this node begins exactly like the others.
         machine = Machine.load(snapshot.decode(chunks), newest)
     except Refused:
@@ -454,9 +454,6 @@ class _UnchangedDisk:
         with (self._folder / name).open("rb") as file:
             file.seek(offset)
             return file.read(size)
-
-    def open(self, name: str) -> BinaryIO:
-        return (self._folder / name).open("rb")
 
     def size(self, name: str) -> int:
         return (self._folder / name).stat().st_size

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain
+from collections.abc import Callable, Iterable, Sequence
 
 from coterie.api.schema import levels
-from coterie.host.memory import release_freed
 from coterie.machine.kernel.entry import Origin, RequestOutcome
 from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.machine import Machine
@@ -82,21 +80,8 @@ class Replica:
         self._admission = admission
         self._counters = counters
         self._clock = clock
-        # Steps that free the states which snapshots have replaced.
-        self._dismantling: Iterator[bool] | None = None
         self._snapshot_steps = 0
         admission.levels = levels.LEAST, settings.newest_level
-
-    @property
-    def has_replaced_state(self) -> bool:
-        """Whether a state that a snapshot has replaced is still in memory."""
-        return self._dismantling is not None
-
-    def free_replaced_state(self) -> None:
-        """Free a small part of such a state."""
-        if self._dismantling is not None and not next(self._dismantling, False):
-            self._dismantling = None
-            release_freed()
 
     def compare_with(self, peer: str, status: Status) -> None:
         """Compare the digests in the status of a peer, except those of an unchecked replay on either side."""
@@ -125,7 +110,11 @@ class Replica:
 
     @property
     def has_copy(self) -> bool:
-        return self.is_backing_up or self.has_replaced_state
+        return self.is_backing_up
+
+    @property
+    def state_bytes(self) -> int:
+        return self.machine.bytes_max
 
     def apply(self, index: int, payload: bytes) -> None:
         now = self._clock()
@@ -181,7 +170,7 @@ class Replica:
         return Machine.load(snapshot.decode(chunks), self._settings.newest_level)
 
     def load(self, index: int, machine: Machine) -> None:
-        self.discard(self.machine)
+        dismantle(self.machine)
         self.machine = machine
         self._snapshot_steps = self._steps()
         self._follow_level()
@@ -193,9 +182,6 @@ class Replica:
         self.replay.on_snapshot(index)
         self.follower_clock.see(self._clock(), machine.now_ms)
         self.on_snapshot(index)
-
-    def discard(self, machine: Machine) -> None:
-        self._dismantling = chain(self._dismantling or (), dismantle(machine))
 
     def _steps(self) -> int:
         return self.machine.core.budget.total + _STEPS_PER_ENTRY * self.machine.index

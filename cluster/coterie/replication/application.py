@@ -36,6 +36,10 @@ class Application(Protocol):
     def has_copy(self) -> bool:
         """Whether it has or needs a second copy of the state, so that the engine must not make one."""
 
+    @property
+    def state_bytes(self) -> int:
+        """The counted memory of the state."""
+
     def apply(self, index: int, payload: bytes) -> None:
         """Apply the committed entry `index`."""
 
@@ -62,13 +66,14 @@ class Application(Protocol):
         """
 
     def decode(self, chunks: Iterable[bytes]) -> Any:
-        """Return the state in a snapshot, for `load`. It changes nothing, and may run in a thread."""
+        """Return the state in a snapshot, for `load`. It changes nothing.
+
+        Raises:
+            ValueError: the chunks are not a valid state.
+        """
 
     def load(self, index: int, state: Any, /) -> None:
         """Replace the state by that of a snapshot whose last entry is `index`."""
-
-    def discard(self, state: Any, /) -> None:
-        """Free a decoded state that is not needed."""
 
 
 class Source(Protocol):

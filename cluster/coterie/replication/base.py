@@ -6,6 +6,7 @@ votes, entries or snapshots.
 
 from __future__ import annotations
 
+import math
 import random
 from dataclasses import dataclass
 from typing import Any
@@ -19,7 +20,7 @@ from coterie.replication.guard import EngineFault, LeaderState, PreVote
 from coterie.replication.library import LEADER, NoPoller, Outbox, Peer
 from coterie.replication.membership import MembersLog
 from coterie.storage.journal import Journal
-from coterie.storage.snapshots import SnapshotStore
+from coterie.storage.snapshots import SnapshotCorrupt, SnapshotStore
 from coterie.wire import frames
 from coterie.wire.cbor import WireError
 from coterie.wire.frames import (
@@ -54,6 +55,8 @@ class EngineSettings:
     entries before a snapshot stay for a follower that returns; a start has to read them. `append_window_bytes`: size of unconfirmed entries
     for one follower; it must be less than the send buffer. `listen_first`: after a restart, the only voter
     waits for this time before it leads. If it is an old copy, the members of its cluster stop it meanwhile.
+    `swap_bytes_max`: a running follower replaces its state by a snapshot only if each has at most this counted memory.
+    Otherwise it raises `RestartNeeded`, so set this only if the process can restart.
     """
 
     election_min: float = 0.4
@@ -72,6 +75,7 @@ class EngineSettings:
     snapshot_entries: int = 50_000
     snapshot_bytes: int = 64 << 20
     transfer_log_bytes: int = 0
+    swap_bytes_max: float = math.inf
     kept_entries: int = 10_000
     snapshot_chunk_bytes: int = 64 << 10
     snapshot_window_bytes: int = 2 << 20
@@ -122,6 +126,19 @@ def restart_journal(journal: Journal, snapshot: SnapshotHead) -> None:
     journal.add(NO_OP, snapshot.index, snapshot.term)
 
 
+def _install_received(snapshots: SnapshotStore, application: Application) -> Any:
+    """Install a snapshot that the previous process has received, and return its state; None if there is none."""
+    try:
+        return snapshots.install_received(application.decode)
+    except (SnapshotCorrupt, ValueError) as error:
+        # With its old state, the node would get the same snapshot, and restart for it without end.
+        reason = error.reason if isinstance(error, SnapshotCorrupt) else error
+        raise EngineFault(
+            f"the snapshot from the leader cannot be loaded: {reason}; it was removed, and this node has "
+            "kept its own data. Check the disk, and start the node again; if this repeats, report a bug"
+        ) from error
+
+
 class EngineBase(syncobj.SyncObj):
     """The part of a Raft member that does not depend on the others."""
 
@@ -162,6 +179,7 @@ class EngineBase(syncobj.SyncObj):
         self._prevote = PreVote(rng.getrandbits(48))
         self._leader_seen_at = float("-inf")
         self._answer_beat = 0
+        received = _install_received(snapshots, application)
         # Before the base class, whose constructor reads all properties.
         fit_journal(journal, snapshots.latest)
         conf = SyncObjConf(
@@ -189,7 +207,7 @@ class EngineBase(syncobj.SyncObj):
         self._poller = NoPoller()
         # G3: otherwise, the log would be stored in memory only.
         self._SyncObj__raftLog = journal
-        self._recover()
+        self._recover(received)
 
     # ---- public state
 
@@ -289,8 +307,12 @@ class EngineBase(syncobj.SyncObj):
 
     # ---- startup
 
-    def _recover(self) -> None:
-        """Load the term, the vote and the state (G3, G5)."""
+    def _recover(self, state: Any) -> None:
+        """Load the term, the vote and the state (G3, G5).
+
+        Args:
+            state: that of the latest snapshot, if it is already decoded; otherwise None.
+        """
         journal, snapshot = self.journal, self.snapshots.latest
         term = journal.getCurrentTerm()
         if journal[-1][2] > term:
@@ -307,7 +329,8 @@ class EngineBase(syncobj.SyncObj):
         self._SyncObj__needLoadDumpFile = False
         journal.setRaftCommitIndex(start)
         if snapshot is not None:
-            state = self.application.decode(self.snapshots.chunks(snapshot))
+            if state is None:
+                state = self.application.decode(self.snapshots.chunks(snapshot))
             self.application.load(snapshot.index, state)
             self._members.restart(snapshot)
         for position in range(len(journal)):

@@ -5,15 +5,16 @@ This implements guard G5: the library's serializer and transfer are never used.
 A snapshot is written when the node requests one, or when the entries after the latest one fill the log. Some earlier entries
 stay until the log is full, so frequent snapshots do not force a slow follower to load one.
 
-Writing and decoding a snapshot each need a second copy of the state. A node has memory for only one, so they take
-turns with each other and with the copies of the application.
+Writing a snapshot needs a second copy of the state. A node has memory for only one, so it takes turns with the copies
+of the application.
+
+A follower replaces only a small state while it runs. For a large one, it stores the snapshot and restarts: Python would
+keep most of the memory of the old state.
 """
 
 from __future__ import annotations
 
 import logging
-from concurrent.futures import Future
-from functools import partial
 from typing import Any
 
 from pysyncobj.config import SERIALIZER_STATE
@@ -22,13 +23,13 @@ from coterie.api.schema.levels import LevelNotSupported
 from coterie.replication.base import EngineBase, restart_journal
 from coterie.replication.guard import SnapshotTransfer, check_committed
 from coterie.replication.library import Peer
-from coterie.storage.background import Background
 from coterie.storage.snapshots import (
     Dumper,
     DumpFailed,
     SnapshotCorrupt,
     SnapshotReceiver,
     SnapshotRefused,
+    SnapshotStore,
 )
 from coterie.wire.frames import Snapshot, SnapshotHead, SnapshotResponse
 from coterie.wire.members import encode_members
@@ -46,7 +47,18 @@ _TRANSFER_LOG_FACTOR = 4
 while it is written, sent and loaded."""
 
 _SILENCE_S_MAX = 5.0
-"""The log does not wait for a follower that has not responded for this time."""
+"""The log does not wait for a follower that has not responded for this time, unless it loads a snapshot."""
+
+_STATE_BYTES_PER_FILE_BYTE = 16
+"""A rough estimate, because the head of a snapshot does not state the counted memory."""
+
+
+class RestartNeeded(Exception):
+    """A received snapshot is stored, and the process must start again to load it. To the log, this is a crash."""
+
+    def __init__(self, snapshot: SnapshotHead) -> None:
+        super().__init__(f"a restart must load the snapshot of entry {snapshot.index}")
+        self.snapshot = snapshot
 
 
 class CatchUp(EngineBase):
@@ -54,13 +66,8 @@ class CatchUp(EngineBase):
     the log.
     """
 
-    def __init__(self, *, dumper: Dumper, background: Background, **parts: Any) -> None:
+    def __init__(self, *, snapshots: SnapshotStore, dumper: Dumper, **parts: Any) -> None:
         """Args: see `Engine`."""
-        self._background = background
-        # The state in the snapshot of `_receiving`, from its last chunk until it is installed.
-        self._decoding: Future[Any] | None = None
-        # The same for a transfer that was cancelled, until its thread has ended.
-        self._abandoned: Future[Any] | None = None
         self.snapshots_installed = 0
         self.may_compact = True
         # Set by the node if a restart would repeat too much work.
@@ -74,24 +81,21 @@ class CatchUp(EngineBase):
         self._receiving_since = 0.0
         self._left_out: list[Peer] = []
         self._dump_not_before = float("-inf")
-        super().__init__(**parts)
+        own, began = snapshots.latest, self._now()
+        super().__init__(snapshots=snapshots, **parts)
+        if snapshots.latest is not None and snapshots.latest != own:
+            self.snapshots_installed += 1
+            self.log_snapshot("snapshot installed", snapshots.latest, began)
         self._serializer = _Serializer(self, dumper)
         # Without this the library pickles snapshots.
         self._SyncObj__serializer = self._serializer
 
-    @property
-    def is_decoding(self) -> bool:
-        """Whether the state of a received snapshot is in memory beside the current one."""
-        return self._decoding is not None or self._abandoned is not None
-
     def has_copy(self) -> bool:
-        """Return whether a snapshot is being written or decoded."""
-        return self._serializer.busy or self.is_decoding
+        """Return whether a snapshot is being written."""
+        return self._serializer.busy
 
     def needs_copy(self) -> bool:
-        """Return whether a snapshot must be written or decoded now, and cannot wait for a backup."""
-        if self._receiving is not None and self._receiving[2].wanted == self._receiving[1].size:
-            return True
+        """Return whether a snapshot must be written now, and cannot wait for a backup."""
         entries_max = _LOG_SHARE_MAX * self.settings.snapshot_entries
         is_overdue = self._entries_since_snapshot() >= entries_max or not self._log_may_grow()
         return is_overdue and self._may_dump() and self.snapshot_error is None
@@ -99,10 +103,6 @@ class CatchUp(EngineBase):
     def _consider_compaction(self) -> None:
         if self._receiving is not None and self._receiving[1].index <= self.applied_index:
             self._drop_receiving()  # Another leader has sent the entries instead.
-        if self._abandoned is not None and self._abandoned.done():
-            if self._abandoned.exception() is None:
-                self.application.discard(self._abandoned.result())
-            self._abandoned = None
         is_due = self.is_snapshot_due or self.snapshot_error is not None
         if self._log_share() >= 1:
             self._compact()
@@ -155,11 +155,15 @@ class CatchUp(EngineBase):
             self._compactable_bytes -= before - self.journal.memory_bytes
 
     def _has_follower_before(self, index: int) -> bool:
-        """Return whether a follower that responds still lacks an entry, and would need another snapshot."""
-        since = self._now() - _SILENCE_S_MAX
+        """Return whether a follower that catches up still lacks an entry, and would need another snapshot."""
+        since, matched = self._now() - _SILENCE_S_MAX, self._SyncObj__raftMatchIndex
+        # A follower that restarts to load its snapshot is disconnected, and then needs the entries after it.
         return any(
+            matched.get(self._peer(name), sent) < sent and self.first_index <= sent < index
+            for name, sent in self._leading.sent_snapshots.items()
+        ) or any(
             self._leading.responded_at.get(peer.id, since) > since
-            and self._SyncObj__raftMatchIndex.get(peer, index) < index
+            and matched.get(peer, index) < index
             for peer in self._SyncObj__connectedNodes
         )
 
@@ -193,6 +197,8 @@ class CatchUp(EngineBase):
             return None
         data = self.snapshots.read(transfer.head, offset, settings.snapshot_chunk_bytes)
         transfer.sent, transfer.sent_beat = offset + len(data), self._leading.reads.beat
+        if transfer.sent == transfer.head.size:
+            self._leading.sent_snapshots[peer.id] = transfer.head.index
         # Never marked as the last chunk: the transfer ends when the follower accepts an append.
         return transfer.head, offset, False, data
 
@@ -252,9 +258,7 @@ class CatchUp(EngineBase):
                 "serialized": None,
             },
         )
-        head, known = message.head, self._receiving
-        if head is None and self.is_decoding and known is not None and known[0] == message.term:
-            head = known[1]  # Treat the heartbeat as a repeated chunk of this leader.
+        head = message.head
         if head is not None and head.index <= self.known_committed():
             check_committed(head.index, self.term_at(head.index), head.term)
         if head is None:
@@ -275,8 +279,8 @@ class CatchUp(EngineBase):
     def _collect(self, peer: Peer, head: SnapshotHead, message: Snapshot) -> None:
         """Store a chunk; after the last one, verify, decode and install the snapshot.
 
-        Decoding may take seconds, in which the transfer counts as incomplete: nothing is replaced or
-        promised. The first message of the leader after that installs the snapshot in one step.
+        Raises:
+            RestartNeeded: the next start installs it. Nothing was replaced or promised.
         """
         newest = self.application.newest_level
         if head.level > newest:
@@ -298,22 +302,18 @@ class CatchUp(EngineBase):
             if wanted < head.size:
                 self._acknowledge_snapshot(peer, head.index, wanted)
                 return
-            if not (self.is_decoding or self.application.has_copy):
-                # This node's own snapshot would be older than the received one.
-                self._serializer.cancel()
-                decode = partial(self.application.decode, receiving.chunks())
-                self._decoding = self._background(decode)
-            if self._decoding is None or not self._decoding.done():
-                # After the last byte, the leader would never send a chunk again.
-                self._acknowledge_snapshot(peer, head.index, head.size - 1)
-                return
-            state = self._decoding.result()
+            # This node's own snapshot would be older than the received one.
+            self._serializer.cancel()
             if self.journal.hard_state_changed:
-                # The journal must store its term before the file gets its final name. Otherwise, a
+                # The journal must store its term before a start can find the file. Otherwise, a
                 # power loss in between would leave a snapshot that the journal cannot continue
                 # from.
                 self.journal.sync()
-            received = receiving.finish()
+            receiving.finish()
+            larger = max(self.application.state_bytes, _STATE_BYTES_PER_FILE_BYTE * head.size)
+            if larger > self.settings.swap_bytes_max:
+                raise RestartNeeded(head)
+            state = self.snapshots.install_received(self.application.decode)
         except (SnapshotCorrupt, SnapshotRefused) as error:
             # The old snapshot is still installed. Request this one again from the start.
             self._drop_receiving()
@@ -324,9 +324,9 @@ class CatchUp(EngineBase):
                 logger.warning("cannot install a snapshot from %s: %s", peer.id, error)
             self._acknowledge_snapshot(peer, head.index, 0)
             return
-        self._receiving = self._decoding = None
-        self._install(received, state)
-        self.log_snapshot("snapshot installed", received, self._receiving_since)
+        self._receiving = None
+        self._install(head, state)
+        self.log_snapshot("snapshot installed", head, self._receiving_since)
         self._answer(peer.id, head.index + 1, reset=True, success=True)
 
     def head_at(self, index: int, term: int) -> SnapshotHead:
@@ -362,8 +362,7 @@ class CatchUp(EngineBase):
     def _drop_receiving(self) -> None:
         if self._receiving is not None:
             self._receiving[2].abort()
-            self._abandoned = self._abandoned or self._decoding
-            self._receiving = self._decoding = None
+            self._receiving = None
 
     def _acknowledge_snapshot(self, peer: Peer, index: int, offset: int) -> None:
         self._post(

@@ -27,11 +27,11 @@ from pysyncobj.config import FAIL_REASON
 
 from coterie.replication.application import Application, ProposalResult, Source
 from coterie.replication.base import MEMBERS, NO_OP, REGULAR, EngineSettings
+from coterie.replication.catchup import RestartNeeded
 from coterie.replication.elections import Elections
 from coterie.replication.guard import EngineFault, check_append, normalise
 from coterie.replication.library import LEADER, Peer, check_library, use_clock
 from coterie.replication.membership import refuse_change
-from coterie.storage.background import Background, inline
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import Dumper, SnapshotStore
 from coterie.wire import frames
@@ -57,6 +57,7 @@ __all__ = [
     "EngineSettings",
     "FirstState",
     "ProposalResult",
+    "RestartNeeded",
     "check_library",
     "use_clock",
 ]
@@ -79,7 +80,6 @@ class Engine(Elections):
         journal, snapshots: recovered from the same disk. If they are empty, the node waits for a leader,
             or for `found`.
         dumper: writes this node's snapshots in the background.
-        background: runs the decoding of received snapshots.
         application: the state machine.
         rng: random numbers for election timeouts and nonces.
     Attributes:
@@ -99,7 +99,6 @@ class Engine(Elections):
         application: Application,
         rng: random.Random,
         settings: EngineSettings,
-        background: Background = inline,
     ) -> None:
         self.source: Source | None = None
         self._encoded: tuple[Append, bytes] | None = None
@@ -117,7 +116,6 @@ class Engine(Elections):
             journal=journal,
             snapshots=snapshots,
             dumper=dumper,
-            background=background,
             application=application,
             rng=rng,
             settings=settings,

@@ -316,6 +316,7 @@ class LeaderState:
 
     Attributes:
         pipelines, snapshots, responded_at: the appends and the snapshot in transit, and the time of the last response, by follower.
+        sent_snapshots: by follower, the position of the last snapshot that was sent to its end.
         counts_from: by member that was added in this term, the first heartbeat whose response
             counts. An earlier response may be from a former member with this name.
     """
@@ -324,6 +325,7 @@ class LeaderState:
     notices: CommitNotices = field(default_factory=CommitNotices)
     pipelines: defaultdict[str, Pipeline] = field(default_factory=lambda: defaultdict(Pipeline))
     snapshots: dict[str, SnapshotTransfer] = field(default_factory=dict)
+    sent_snapshots: dict[str, int] = field(default_factory=dict)
     responded_at: dict[str, float] = field(default_factory=dict)
     counts_from: dict[str, int] = field(default_factory=dict)
     handover: LeadershipTransfer | None = None

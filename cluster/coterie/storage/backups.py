@@ -143,15 +143,19 @@ class BackupStream:
             if data:
                 return None
         if data == b"":
-            if self._status is None:
-                # A process releases its memory before its descriptors, so this does not block.
-                self._status = reap(self._pid, 0)
+            # A process releases its memory before its descriptors, so this does not block.
+            self.wait()
             if self._status:
                 reason = self._error[:].rstrip(b"\0").decode(errors="replace")
                 raise BackupInvalid(
                     reason or f"the process that wrote the backup ended with status {self._status}"
                 )
         return data
+
+    def wait(self) -> None:
+        """Wait until the process has ended."""
+        if self._status is None:
+            self._status = reap(self._pid, 0)
 
     def kill(self, reason: str = "") -> None:
         """Stop the process, unless it has ended; `read` then soon returns the end."""

@@ -101,9 +101,6 @@ class Disk(Protocol):
     def read_at(self, name: str, offset: int, size: int) -> bytes:
         """Return at most `size` bytes from `offset`; fewer only at the end of the file."""
 
-    def open(self, name: str) -> BinaryIO:
-        """Open a file for reading. Any thread may read it, also after it was removed."""
-
     def temporary(self, free_bytes_min: int = 0) -> BinaryIO | None:
         """Create a file without a name; None if that fails, or the disk has less space.
 
@@ -225,11 +222,6 @@ class OsDisk:
                 offset += len(part)
                 size -= len(part)
             return parts[0] if len(parts) == 1 else b"".join(parts)
-
-    def open(self, name: str) -> BinaryIO:
-        """See `Disk`."""
-        with self._reading("open", name):
-            return self._at(name).open("rb")
 
     def temporary(self, free_bytes_min: int = 0) -> BinaryIO | None:
         """See `Disk`."""

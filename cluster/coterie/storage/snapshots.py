@@ -4,12 +4,13 @@ A file with a final name is complete and durable. If the latest snapshot is dama
 not use an older one instead. The state is not interpreted.
 
     file    snapshot-<index>-<term>.snap      unfinished: *.tmp, removed at the next start
+            snapshot.received                 complete, from a peer, but not decoded yet
     head    magic, u32 version, u64 index, u64 term, u32 level, u32 length of the members, members, u32 CRC-32
     chunk   u32 length, u32 CRC-32 seeded with the chunk's number, bytes
     end     u32 0xFFFFFFFF, u32 0, u64 number of chunks, SHA-256 of everything before it
 
 The order is always: write, sync, read back, rename, sync the directory. Only then is the snapshot the
-latest one, and only then are older ones removed.
+latest one, and only then are older ones removed. A snapshot from a peer is also decoded before that rename.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ import re
 import signal
 import struct
 from collections.abc import Callable, Iterable, Iterator
-from typing import BinaryIO, Final, NoReturn, Protocol, TypeAlias
+from typing import Final, NoReturn, Protocol, TypeAlias, TypeVar
 from zlib import crc32
 
 import msgspec
@@ -51,10 +52,13 @@ _SHA_BYTES: Final = 32
 _END_BYTES: Final = _FRAME.size + _COUNT.size + _SHA_BYTES
 
 _NAME: Final = re.compile(r"snapshot-([0-9]+)-([0-9]+)\.snap")
+_RECEIVED: Final = "snapshot.received"
 
 # Copied instead of created: creating one needs a lock of the TLS library, which another thread may
 # hold during a fork.
 _SHA256: Final = hashlib.sha256()
+
+T = TypeVar("T")
 
 Dump: TypeAlias = Callable[[], Iterable[bytes]]
 """Returns the state in chunks; called once, in the child process if there is one.
@@ -98,7 +102,7 @@ class SnapshotStore:
         """Remove incomplete files, and verify the latest snapshot.
 
         Args:
-            on_loading: called with the share of a file that `chunks` has returned.
+            on_loading: called with the share of a file that has been decoded.
 
         Raises:
             SnapshotCorrupt: the latest one is damaged; the node must not start.
@@ -235,14 +239,30 @@ class SnapshotStore:
         self._receiving = SnapshotReceiver(self, self._disk, name, snapshot)
         return self._receiving
 
-    # ---- used by SnapshotReceiver -----------------------------------------------------------
+    def install_received(self, decode: Callable[[Iterator[bytes]], T]) -> T | None:
+        """Decode the snapshot of a finished transfer, which may be from before the start, and make it the latest one.
 
-    def _received(
-        self, receiving: SnapshotReceiver, name: str, snapshot: SnapshotHead
-    ) -> SnapshotHead:
-        """Install the file of a complete transfer."""
-        self._ended(receiving)
-        return self._install(name, snapshot)
+        Returns:
+            The result of `decode`; None if there is no such snapshot.
+
+        Raises:
+            SnapshotCorrupt: the file is damaged. It is removed, as after an exception of `decode`, and the
+                previous snapshot remains the latest.
+        """
+        if _RECEIVED not in self._disk.names():
+            return None
+        try:
+            received = self._verify(_RECEIVED)
+            state = decode(self._chunks_of(_RECEIVED, received))
+        except DiskFailed:
+            raise
+        except Exception:
+            self._disk.unlink(_RECEIVED)
+            raise
+        self._install(_RECEIVED, received)
+        return state
+
+    # ---- used by SnapshotReceiver -----------------------------------------------------------
 
     def _ended(self, receiving: SnapshotReceiver) -> None:
         if self._receiving is receiving:
@@ -324,7 +344,7 @@ class SnapshotStore:
 
 
 class SnapshotReceiver:
-    """A snapshot that is being received. It is not used before `finish` has returned."""
+    """A snapshot that is being received. It replaces nothing before `SnapshotStore.install_received`."""
 
     def __init__(self, store: SnapshotStore, disk: Disk, name: str, snapshot: SnapshotHead) -> None:
         """Use `SnapshotStore.begin` instead."""
@@ -368,30 +388,22 @@ class SnapshotReceiver:
             self._unsynced_bytes = 0
         return self.wanted
 
-    def chunks(self) -> Iterator[bytes]:
-        """Verify the snapshot, and return its chunks.
+    def finish(self) -> None:
+        """Verify the snapshot, and keep it for `SnapshotStore.install_received`.
 
-        Another thread may read them, also after `abort`.
-
-        Raises:
-            SnapshotCorrupt: it differs from the announced one.
-        """
-        self._verify()
-        return self._read_chunks(self._disk.open(self._name))
-
-    def finish(self) -> SnapshotHead:
-        """Verify the snapshot, make it durable, and make it the latest one.
+        A power loss may still remove the file, but cannot leave a part of it.
 
         Raises:
-            SnapshotCorrupt: it differs from the announced one; the previous one remains the latest.
-            SnapshotRefused: there is a newer one, or the transfer has already ended.
+            SnapshotCorrupt: it differs from the announced one; the transfer is cancelled.
+            SnapshotRefused: the transfer has already ended.
         """
         file = self._open_file()
         self._verify()
         file.sync()
         file.close()
         self._file = None
-        return self._store._received(self, self._name, self.snapshot)
+        self._disk.rename(self._name, _RECEIVED)
+        self._store._ended(self)
 
     def abort(self) -> None:
         """Remove the received data; may be called after the transfer has ended."""
@@ -409,13 +421,6 @@ class SnapshotReceiver:
             raise
         if found != self.snapshot:
             self._give_up(f"announced {self.snapshot}, received {found}")
-
-    def _read_chunks(self, file: BinaryIO) -> Iterator[bytes]:
-        reader = SnapshotReader(self._name)
-        with file:
-            while piece := file.read(_PIECE_BYTES):
-                yield from reader.feed(piece)
-        reader.finish()
 
     def _open_file(self) -> File:
         if self._file is None:

@@ -16,7 +16,6 @@ All random numbers come from the given generator. These faults are simulated:
 
 from __future__ import annotations
 
-import io
 import random
 from collections.abc import Callable
 
@@ -143,10 +142,6 @@ class SimDisk:
         if offset + size <= len(inode.data) or inode.reserved <= len(inode.data):
             return bytes(inode.data[offset : offset + size])
         return self.read(name)[offset : offset + size]
-
-    def open(self, name: str) -> io.BytesIO:
-        """Return a copy of a file."""
-        return io.BytesIO(self.read(name))
 
     def temporary(self, free_bytes_min: int = 0) -> None:
         """Return no file, because a child process could not write to it."""

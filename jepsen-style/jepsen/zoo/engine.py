@@ -62,12 +62,12 @@ def _hard_state_not_loaded() -> Off:
     """Term and vote are initialised from the log instead of their stored values."""
     recover, refuse = Engine._recover, journal_module._Replay._refuse
 
-    def forgetful(self: Engine) -> None:
+    def forgetful(self: Engine, state: Any) -> None:
         journal = self.journal
         journal._term = journal[-1][2]
         journal._vote = None
         journal.setCurrentTerm(journal._term, None)
-        recover(self)
+        recover(self, state)
 
     def lenient(self: Any, reason: str) -> None:
         # Entries of a forgotten term may precede those of an earlier one.
@@ -87,10 +87,10 @@ def _vote_not_loaded() -> Off:
     """The term is stored, but the vote in it is forgotten."""
     recover = Engine._recover
 
-    def forgetful(self: Engine) -> None:
+    def forgetful(self: Engine, state: Any) -> None:
         self.journal._vote = None
         self.journal.setCurrentTerm(self.journal._term, None)
-        recover(self)
+        recover(self, state)
 
     return replaced(Engine, _recover=forgetful)
 
@@ -162,8 +162,8 @@ def _commit_index_trusted() -> Off:
     """After a start, the whole log counts as committed."""
     recover = Engine._recover
 
-    def trusting(self: Engine) -> None:
-        recover(self)
+    def trusting(self: Engine, state: Any) -> None:
+        recover(self, state)
         self._SyncObj__raftCommitIndex = self.last_index
 
     return replaced(Engine, _recover=trusting)

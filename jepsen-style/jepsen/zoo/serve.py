@@ -43,8 +43,7 @@ def main(arguments: Sequence[str]) -> int:
     Returns:
         an exit code if the node was not started.
     """
-    # Removed, because it is not a valid setting of Coterie.
-    if os.environ.pop(PERMIT, "") != "1":
+    if os.environ.get(PERMIT) != "1":
         print(f"this node has a planted bug; it requires {PERMIT}=1", file=sys.stderr)
         return _USAGE_ERROR
     if (
