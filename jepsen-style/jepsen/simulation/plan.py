@@ -117,8 +117,9 @@ class Plan:
         read_share: fraction of reads.
         key_share: fraction of commands with an Idempotency-Key.
         window: maximum number of uncommitted entries of a leader.
-        threaded: disk syncs run in a thread, and requests are accepted meanwhile. Decoding a
-            received snapshot takes time.
+        threaded: disk syncs run in a thread, and requests are accepted meanwhile. Preparing a
+            restore takes time.
+        swap_bytes_max: with a larger state, a follower restarts to load a snapshot.
         lull_us: clients repeatedly pause for this time, and renew no sessions.
         queue: capacity of a leader for requests; small queues are often full.
         append_bytes_max: with small values, followers catch up in many steps.
@@ -151,6 +152,7 @@ class Plan:
     key_share: float = 0.85
     window: int = EngineSettings().window
     threaded: bool = False
+    swap_bytes_max: int = 1 << 30
     lull_us: int = 0
     queue: int = 50_000
     append_bytes_max: int = 4 << 20
@@ -461,6 +463,7 @@ def make_plan(
         key_share=key_share,
         window=fixed.window or window,
         threaded=threaded,
+        swap_bytes_max=random.Random(f"{seed}/swap").choice((0, 32 << 10, 1 << 30, 1 << 30)),
         lull_us=lull_us,
         queue=queue,
         append_bytes_max=fixed.append_bytes_max or append_bytes_max,

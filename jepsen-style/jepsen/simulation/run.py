@@ -150,6 +150,7 @@ def _settings(host: Host) -> NodeSettings:
             # About the memory of that many entries, so that either limit can be reached first.
             snapshot_bytes=256 * (entries or 50_000),
             kept_entries=(entries or 0) // 4,
+            swap_bytes_max=plan.swap_bytes_max,
             snapshot_chunk_bytes=300,
             snapshot_window_bytes=1_200,
         ),

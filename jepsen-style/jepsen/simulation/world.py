@@ -24,7 +24,7 @@ from coterie.peers.admission import Admission, PeerHello
 from coterie.peers.dialling import Addresses, addresses_to_probe
 from coterie.peers.handshake import NONCE_BYTES, Dialler, HandshakeRefused, Listener
 from coterie.replication.base import MEMBERS
-from coterie.replication.engine import EngineSettings, use_clock
+from coterie.replication.engine import EngineSettings, RestartNeeded, use_clock
 from coterie.storage.disk import DiskFailed
 from coterie.storage.identity import IdentityMismatch
 from coterie.wire import frames
@@ -422,7 +422,7 @@ class Host:
         self.world.log(self.name, "loses power" if power else "is killed")
 
     def _died(self, trace_text: str) -> None:
-        """Handle that the process has died at a disk operation."""
+        """Handle that the process has ended in the middle of its work, and start it again soon."""
         world = self.world
         power = not world.plan.kill_only and self.rng.random() < 0.6
         self._end(power=power)
@@ -547,6 +547,11 @@ class Host:
             if self.replica is not None:
                 world.raft.observe_log(self.name, self.replica)
             self._is_too_old(error)
+            return
+        except RestartNeeded as restart:
+            world.observe(self)
+            world.count("restarts for a snapshot")
+            self._died(f"restarts: {restart}")
             return
         except Violation:
             raise
