@@ -204,7 +204,7 @@ class Run:
         await self.phase(f"{count:,} sessions expire", self.until(self.leader, last, 410))
         await self.phase(f"{count:,} sessions and locks are added", self.refill(count))
         follower = (self.leader + 1) % self.cluster.nodes
-        # A suspended follower keeps its state, so it has to replace a large one.
+        # A suspended follower keeps its large state, so it has to restart.
         os.kill(self.cluster.pid(follower), signal.SIGSTOP)
         await self.phase("snapshots are written; a follower is suspended", self.fall_behind())
         os.kill(self.cluster.pid(follower), signal.SIGCONT)
@@ -268,7 +268,7 @@ async def measure(cluster: LargeCluster, sessions: list[str], size: int, renewal
     )
     return (
         f"{figures.table(head, rows)}\n\nLeases lost: {len(run.lost)}. Elections: {elections}. "
-        f"Slowest response of the loading follower to /livez: {max(pauses_s) * 1e3:.0f} ms."
+        f"Longest time in which the restarting follower did not respond to /livez: {max(pauses_s) * 1e3:.0f} ms."
     )
 
 

@@ -25,11 +25,7 @@ _NOISE: Final = {"memory": 0, "disk": 64, "descriptors": 10, "latency": 2}
 """Further growth that is not a leak, in MiB, descriptors and ms. The log grows and shrinks by 64 MiB."""
 
 _MEMORY_RATIO_MAX: Final = 1.5
-"""Memory of a node, divided by that of n2. Unlike `_GROWTH_MAX`, this limit does not rise with the leaks of earlier rounds.
-
-A node that has had two states needs 1.3 to 1.7 without a leak: Python returns only those arenas that are completely free.
-`sys._debugmallocstats()` in the node shows how much of them is in use.
-"""
+"""Memory of a node, divided by that of n2. Unlike `_GROWTH_MAX`, this limit does not rise with the leaks of earlier rounds."""
 
 
 async def _leader_dies(drill: Drill) -> None:
