@@ -16,6 +16,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from coterie.api.schema.levels import LevelNotSupported
 from coterie.replication.application import ProposalResult
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
@@ -1360,6 +1361,17 @@ def test_a_received_snapshot_that_cannot_be_loaded_replaces_nothing(make: Make, 
     kept = group.machine("b").payloads + [command[1:] for command, _, _ in engine.journal]
     assert set(numbered(50, "old")) <= set(kept)
     assert engine.snapshots_installed == 0
+
+
+def test_an_earlier_version_that_finds_a_received_snapshot_asks_for_its_upgrade(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    group = make(settings=RESTARTS)
+    until_b_ends_for_a_snapshot(group)
+    too_new = LevelNotSupported(2, since="this snapshot", newest=1)
+    monkeypatch.setattr(FakeMachine, "decode", Mock(side_effect=too_new))
+    with pytest.raises(LevelNotSupported):
+        group.start("b")
 
 
 def test_the_log_waits_for_a_follower_that_restarts(make: Make) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 from pysyncobj import syncobj
 from pysyncobj.config import FAIL_REASON, SyncObjConf
 
+from coterie.api.schema.levels import LevelNotSupported
 from coterie.replication import library
 from coterie.replication.application import Application
 from coterie.replication.guard import EngineFault, LeaderState, PreVote
@@ -130,6 +131,8 @@ def _install_received(snapshots: SnapshotStore, application: Application) -> Any
     """Install a snapshot that the previous process has received, and return its state; None if there is none."""
     try:
         return snapshots.install_received(application.decode)
+    except LevelNotSupported:
+        raise
     except (SnapshotCorrupt, ValueError) as error:
         # With its old state, the node would get the same snapshot, and restart for it without end.
         reason = error.reason if isinstance(error, SnapshotCorrupt) else error
