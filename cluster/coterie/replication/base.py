@@ -314,7 +314,7 @@ class EngineBase(syncobj.SyncObj):
         """Load the term, the vote and the state (G3, G5).
 
         Args:
-            state: that of the latest snapshot, if it is already decoded; otherwise None.
+            state: the state of the latest snapshot, if it is already decoded; otherwise None.
         """
         journal, snapshot = self.journal, self.snapshots.latest
         term = journal.getCurrentTerm()
