@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from coterie.api.schema import levels
+from coterie.host.memory import release_freed
 from coterie.machine.kernel.entry import Origin, RequestOutcome
 from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.machine import Machine
@@ -172,6 +173,7 @@ class Replica:
     def load(self, index: int, machine: Machine) -> None:
         dismantle(self.machine)
         self.machine = machine
+        release_freed()  # Decoding leaves some MiB of freed buffers.
         self._snapshot_steps = self._steps()
         self._follow_level()
         if machine.index != index:
