@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import gc
 import io
 import logging
 import weakref
@@ -229,6 +230,9 @@ def first_state(
         renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
         chunks.extend(snapshot.encode(machine.dump()))
         dismantle(machine)
+        # The rest has cycles, and would keep its memory from being used for the new state.
+        del machine
+        gc.collect()
         # Loaded again, so that this node begins exactly like the others.
         machine = Machine.load(snapshot.decode(chunks), newest)
     except Refused:
