@@ -250,15 +250,18 @@ def test_an_error_type_for_each_job_stays_within_the_room_for_errors(drive: Driv
     assert (accounts.total, store_of(drive).shapes.by_number) == (0, {})
 
 
-def test_a_new_error_type_is_stored_when_messages_have_filled_the_share(drive: Drive) -> None:
+def test_new_error_types_are_stored_when_messages_have_filled_their_room(drive: Drive) -> None:
+    """Each tube takes half of the room that is left."""
     drive.memory_pool = POOL
-    for _ in range(400):
-        drive.one(PutJob("t", b""))
-    for id in range(1, 400):
-        drive.one(FailJob(id, 0, error=Failure("KeyError", "m" * 300), force=True))
-    fail(drive, 400, "ValueError")
-    errors = [store_of(drive).jobs[id].counters.last_error for id in (399, 400)]
-    assert [error and (error.type, error.message) for error in errors] == [
-        ("KeyError", ""),
-        ("ValueError", ""),
-    ]
+    store, error = store_of(drive), Failure("KeyError", "m" * 300)
+    for number in range(8):
+        for _ in range(300 >> number // 2):
+            drive.one(PutJob(f"t{number}", b""))
+            drive.one(FailJob(store.last_id, 0, error=error, force=True))
+        assert store.jobs[store.last_id].counters.last_error == LastError(
+            "KeyError", "", None, drive.wall_ms
+        )
+    for tube in "t0", "new":
+        drive.one(PutJob(tube, b""))
+        fail(drive, store.last_id, "ValueError")
+        assert store.jobs[store.last_id].error_type == "ValueError"

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from coterie.api import limits
 from coterie.api.failures import TYPE_NOT_STORED, LastError
 from coterie.api.jobs import DEFAULT_RETRY
+from coterie.machine.kernel.accounts import Accounts
 from coterie.machine.kernel.sizes import error_bytes, without_texts
 from coterie.machine.primitives.jobs.shapes import Shapes
 from coterie.machine.primitives.jobs.tubes import SUSPECT_DEATHS, Job, Reservation
@@ -96,25 +97,27 @@ def is_exhausted(job: Job, reservation: Reservation) -> bool:
 
 
 def storable(
-    error: LastError, traceback: str | None, job: Job, shapes: Shapes, room: int
+    error: LastError, traceback: str | None, job: Job, shapes: Shapes, accounts: Accounts
 ) -> tuple[LastError, str | None]:
-    """Return an error and its traceback as a job stores them, given the free bytes for errors.
+    """Return an error and its traceback as a job stores them.
 
-    A tube gets its share of these, so that the errors of other tubes stay whole. The first half of the share is for
-    whole errors, and the second half for the beginnings of many more messages. Another half is only for new types,
-    each of which needs a shape.
+    A tube gets its share of the free bytes for errors, so that the errors of other tubes stay whole. The first half of the
+    share is for whole errors, and the second half for the beginnings of many more messages. A new type needs a shape.
+    These have their own share, so a tube that is full of messages still stores the types.
     """
+    tube = job.tube
 
-    def used_with(kept: LastError, traceback: str | None = None) -> int:
-        new_shape = shapes.growth((job.tube.name, job.principal, job.name, kept.type))
-        return job.tube.job_error_bytes + new_shape + error_bytes(kept, traceback)
+    def shape_bytes(stored: LastError) -> int:
+        return shapes.growth((tube.name, job.principal, job.name, stored.type))
 
-    limit = share(job.tube.job_error_bytes, room)
-    if used_with(error, traceback) <= limit // 2:
+    used = tube.job_error_bytes + shape_bytes(error)
+    limit = share(tube.job_error_bytes, accounts.room_for_errors(job.principal))
+    if used + error_bytes(error, traceback) <= limit // 2:
         return error, traceback
     short = replace(error, message=error.message[: limits.SHORT_ERROR_MESSAGE_LENGTH])
-    if used_with(short) > limit:
+    if used + error_bytes(short) > limit:
         short = without_texts(error)
-        if used_with(short) > max(job.tube.job_error_bytes, limit + limit // 2):
+        types, room = tube.error_type_bytes, accounts.room_for_errors(job.principal, is_type=True)
+        if (more := shape_bytes(short)) and types + more > share(types, room):
             short = replace(short, type=TYPE_NOT_STORED)
     return short, None if short == error and traceback is None else ""

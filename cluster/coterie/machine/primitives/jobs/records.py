@@ -154,6 +154,7 @@ _TUBE = Layout(
     derived=(
         "job_bytes",
         "job_error_bytes",
+        "error_type_bytes",
         "waiters",
         "keys",
         "keepers",

@@ -123,7 +123,11 @@ class Shapes:
         """Change the totals of a principal and a tube. `shapes` is 1 for a new shape, and -1 for a removed one."""
         if shapes:
             own = shapes * _bytes_of(shape.name, shape.error_type)
-            size, errors = (size, errors + own) if shape.error_type else (size + own, errors)
+            if shape.error_type:
+                errors += own
+                tube.error_type_bytes += own
+            else:
+                size += own
         self._accounts.change(shape.principal, "jobs", jobs, size)
         tube.job_bytes += jobs * OBJECT_BYTES["jobs"] + size
         if errors:

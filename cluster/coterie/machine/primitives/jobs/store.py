@@ -619,9 +619,8 @@ class JobStore:
         job.tube.health.count_attempt(has_failed=True)
         counters.failures += 1
         error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
-        room = self.core.accounts.room_for_errors(job.principal)
         counters.last_error, counters.traceback = failures.storable(
-            error, traceback or None, job, self.shapes, room
+            error, traceback or None, job, self.shapes, self.core.accounts
         )
         self._weigh(job, 1)
 

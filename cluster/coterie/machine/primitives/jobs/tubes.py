@@ -587,6 +587,7 @@ class Tube:
         urgent: number of ready jobs with a priority below URGENT_BELOW.
         suspects: number of ready jobs that are suspects.
         job_bytes, job_error_bytes: the counted memory of its jobs, and of the texts of their errors.
+        error_type_bytes: the part of `job_error_bytes` that is for shapes.
         health: its recent failures.
         groups: None if no job has a group.
         turn: the turn of the jobs without a group, which take turns with the groups; see `Group`.
@@ -610,6 +611,7 @@ class Tube:
     suspects: int = 0
     job_bytes: int = 0
     job_error_bytes: int = 0
+    error_type_bytes: int = 0
     waiters: list[TubeQueueEntry] = field(default_factory=list)
     keys: dict[str, int] = field(default_factory=dict)
     keepers: dict[str, int] | None = None
