@@ -239,6 +239,22 @@ def test_a_closed_disk_keeps_no_descriptor(tmp_path: pathlib.Path) -> None:
     assert sorted(pathlib.Path("/dev/fd").iterdir()) == before
 
 
+def test_the_space_of_a_large_file_is_freed_by_another_thread(tmp_path: pathlib.Path) -> None:
+    """The system frees it at the last close, and needs 200 ms for a large snapshot."""
+    disk, closes = OsDisk(tmp_path), []
+    for name, size in ("small", 100), ("large", 4 << 20):
+        (tmp_path / name).write_bytes(bytes(size))
+        with mock.patch("coterie.storage.disk.in_thread", closes.append):
+            disk.unlink(name)
+    disk.close()
+    [close] = closes
+    [descriptor] = close.args
+    assert (disk.names(), os.fstat(descriptor).st_size) == ([], 4 << 20)
+    close()
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        os.fstat(descriptor)
+
+
 def test_a_path_is_not_a_valid_name(tmp_path: pathlib.Path) -> None:
     """Files outside the directory, and the lock, are never accessed."""
     disk = OsDisk(tmp_path)

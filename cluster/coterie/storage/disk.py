@@ -15,7 +15,10 @@ import pathlib
 import sys
 import tempfile
 from collections.abc import Iterator
+from functools import partial
 from typing import BinaryIO, Final, NoReturn, Protocol
+
+from coterie.storage.background import in_thread
 
 LOCK_NAME: Final = "lock"
 RESERVE_STEP_BYTES: Final = 1 << 20
@@ -24,6 +27,7 @@ loop."""
 
 _SPARE_DESCRIPTORS: Final = 4
 _CHECKED_BYTES: Final = 64
+_LARGE_FILE_BYTES: Final = 2 << 20
 
 # After a larger write, Linux caches the file in units of that size, and each sync processes a whole unit.
 _ZEROS: Final = bytes(4096)
@@ -137,7 +141,7 @@ class Disk(Protocol):
         """Rename a file, replacing an existing one. Durable after `sync_directory`."""
 
     def unlink(self, name: str) -> None:
-        """Remove a file. Durable after `sync_directory`."""
+        """Remove a file. Durable after `sync_directory`. Its space may become free a little later."""
 
     def sync_directory(self) -> None:
         """Return when all created, renamed and removed files so far are durable."""
@@ -278,8 +282,15 @@ class OsDisk:
     def unlink(self, name: str) -> None:
         """See `Disk`."""
         self.check()
+        path, descriptor = self._at(name), None
+        # The system frees the space when the last descriptor is closed, and needs 200 ms for a large snapshot.
+        with contextlib.suppress(OSError):
+            if path.stat().st_size >= _LARGE_FILE_BYTES:
+                descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         with self._fatal("unlink", name):
-            self._at(name).unlink()
+            path.unlink()
+        if descriptor is not None:
+            in_thread(partial(os.close, descriptor))
 
     def sync_directory(self) -> None:
         """See `Disk`."""

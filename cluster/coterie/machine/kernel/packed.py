@@ -223,6 +223,11 @@ class Records:
     def __iter__(self) -> Iterator[int]:
         return (id for ids, _, _ in self._pages for id in ids)
 
+    @property
+    def pages(self) -> int:
+        """The number of pages on this node."""
+        return len(self._pages)
+
     def get(self, id: int) -> bytes | None:
         """Return the record with an id, or None."""
         if (at := bisect_left(self._bounds, id)) == len(self._pages):
