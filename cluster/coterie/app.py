@@ -152,6 +152,7 @@ async def _serve(config: Config, disk: OsDisk) -> int:
 
     for number in _STOP_SIGNALS:
         asyncio.get_running_loop().add_signal_handler(number, on_signal)
+    asyncio.get_running_loop().set_exception_handler(_on_loop_error)
     app = App(config, disk, on_restart=stopping.set)
     try:
         await app.start()
@@ -170,6 +171,16 @@ async def _serve(config: Config, disk: OsDisk) -> int:
             _restart()
     log.info("stopped", node=config.node)
     return 0
+
+
+def _on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Log an error, unless it is that of a connection attempt which was cancelled while the peer closed it.
+
+    uvloop then leaves the future of the TLS handshake behind. This happens when two nodes restart together.
+    """
+    is_future = type(context.get("future")) is asyncio.Future
+    if not (is_future and isinstance(context.get("exception"), ConnectionResetError)):
+        loop.default_exception_handler(context)
 
 
 def _restart() -> NoReturn:

@@ -119,7 +119,7 @@ def test_a_principal_gets_its_memory_limit_however_fast_it_sends(make: Make) -> 
     nodes.run(1.0)
     assert len(nodes["c"].machine.jobs) == 11
     assert isinstance(asks[-1].error, errors.MemoryShareExceeded)
-    assert " of 1,180,000 bytes" in asks[-1].error.detail
+    assert " of 1,280,000 bytes" in asks[-1].error.detail
     with pytest.raises(errors.MemoryShareExceeded):
         nodes["c"].submit(put, Ask("c").take, principal="ann")
     nodes["c"].submit(put, (ask := Ask("c")).take, principal="bob")

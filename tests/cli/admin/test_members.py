@@ -81,6 +81,19 @@ async def test_a_node_is_added() -> None:
         )
 
 
+async def test_a_node_that_restarts_for_its_snapshot_is_not_taken_for_a_new_one() -> None:
+    """The advice to start it with an empty data folder would make the operator wipe it."""
+    states = [
+        member("n4", member="joining", applied=0),
+        member("n4", member="joining", connected=False),
+        member("n4"),
+    ]
+    async with ProxiedNode() as server:
+        shows(server, *(view(nodes=[member("n1"), state]) for state in states))
+        code, _, err = await run(server, "add", "n4", "n4:7201")
+        assert (code, "leave it running" in err, "empty data folder" in err) == (0, True, False)
+
+
 async def test_the_command_does_not_wait_forever() -> None:
     """The change continues without it."""
     async with ProxiedNode() as server:

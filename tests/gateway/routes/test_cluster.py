@@ -35,7 +35,7 @@ async def test_show_the_cluster(api: Api) -> None:
         "why_full": None,
         "memory_use": {
             "used_bytes": 800,
-            "limit_bytes": 3_264 << 20,
+            "limit_bytes": 3_331_143_200,
             "kinds": [{"name": "sessions", "bytes": 800}],
             "tubes": [],
             "warnings": [],

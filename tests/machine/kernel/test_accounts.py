@@ -318,7 +318,8 @@ def test_a_batch_is_accepted_only_if_its_data_fits(
     ann, numbers = Client(drive, "ann"), count()
     for size in (*[32] * 31, 16, 8, 4, 2, 1):
         ann.send(Batch(tuple(LARGE[kind](ann, next(numbers)) for _ in range(size)), atomic))
-        assert ann.used <= limit + (limits.CEILING_RESERVE_BYTES_MIN if kind == "meta" else 0)
+        beyond = limits.CEILING_RESERVE_BYTES_MIN if kind == "meta" else 0
+        assert ann.used <= limit + beyond + (limit == ROOM) * parts_of(POOL).small
     assert ann.used > (0.5 if kind == "meta" else 0.85) * limit
 
 

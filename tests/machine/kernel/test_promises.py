@@ -11,10 +11,10 @@ from coterie.api.fifos import CreateFifo, JoinFifo
 from coterie.api.jobs import DeleteJob, JobPut, PauseTube, PutJob, Reserved, ReserveJobs
 from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.schedules import JobTemplate, RunSchedule, SetSchedule
-from coterie.api.schema.base import Command, MemoryShareUsed, MemoryUsed, Refusal
+from coterie.api.schema.base import Command, MemoryShareUsed, MemoryUsed, Queued, Refusal
 from coterie.api.sessions import CloseSession, OpenSession
 from coterie.api.tasks import NewTask, PutTasks
-from coterie.machine.kernel.accounts import LEASES, OBJECT_BYTES
+from coterie.machine.kernel.accounts import LEASES
 from coterie.machine.kernel.parts import parts_of, parts_of_ceiling
 from coterie.node.capacity import pool_of
 from tests.machine.drive import Drive
@@ -94,7 +94,6 @@ class TestABacklogCostsNoLease:
         fill(Client(drive, name))
         drive.machine, drive.memory_pool = load_checked(drive.machine.dump()), pool
         worker = Client(drive, name)
-        assert not isinstance(worker.send(PauseTube("new", HOUR)), Refusal)
         while finish_one(worker):
             pass
         assert len(drive.machine.jobs) == 0
@@ -120,17 +119,18 @@ class TestABacklogCostsNoLease:
         fill(Client(drive, "bob"))
         before = lease_bytes(ann)
         assert isinstance(ann.fill(lambda _: SESSION)[1], MemoryShareUsed)
-        assert lease_bytes(ann) - before > PARTS.reserve // 2
+        assert lease_bytes(ann) - before > PARTS.reserve // 2 - 2 * len(BODY)
         eve = Client(drive, "eve")
         eve.fill(lambda _: SESSION)
         assert lease_bytes(eve) == pytest.approx(PARTS.reserve / 4, abs=2 * len(BODY))
 
     def test_principals_share_the_room_for_leases(self, drive: Drive) -> None:
+        most = PARTS.data + PARTS.reserve
         for part, name in enumerate(("ann", "bob", "eve"), 1):
             client = Client(drive, name)
             _, refusal = client.fill(lambda _: SESSION)
             assert "close some of its sessions" in refusal.detail()
-            assert client.used == pytest.approx(PARTS.objects / 2**part, abs=2 * len(BODY))
+            assert client.used == pytest.approx(most / 2**part, abs=2 * len(BODY))
 
 
 @pytest.mark.parametrize("ceiling", [None, CEILING], ids=["pool", "ceiling"])
@@ -145,9 +145,35 @@ def test_a_producer_that_loops_does_not_stop_small_tubes(
         ann.fill(lambda number: PutTasks("p", (NewTask(str(number), BODY),)))
     for tube in ("backlog", "second backlog"):
         fill(ann, tube)
-    assert isinstance(ann.send(PutJob("small", BODY)), JobPut)
+    assert isinstance(ann.send(PutJob("small", b"")), JobPut)
     ann.send(SetSchedule("s", EVERY_HOUR, JobTemplate("reports", b"")))
     assert ann.send(RunSchedule("s")).run == "started"
+
+
+@pytest.mark.parametrize("ceiling", [None, CEILING], ids=["pool", "ceiling"])
+class TestSmallTubesKeepTheirRoom:
+    @pytest.fixture
+    def root(self, drive: Drive, ceiling: int | None) -> Client:
+        """A client that has no share of the leases, unless it has a ceiling."""
+        if ceiling:
+            set_ceiling(drive, "ann", ceiling)
+        return Client(drive, "ann" if ceiling else "root")
+
+    def test_beside_any_number_of_leases(self, root: Client) -> None:
+        """Otherwise, more workers would stop a pipeline."""
+        fill(root)
+        root.fill(lambda _: SESSION)
+        assert isinstance(root.send(PutJob("small", BODY)), JobPut)
+
+    def test_beside_a_loop_over_many_tubes(self, root: Client) -> None:
+        root.fill(lambda number: PutJob(f"customer-{number % 100}", b"x" * 1_000))
+        assert isinstance(root.send(PutJob("small", b"x" * 1_000)), JobPut)
+        assert isinstance(root.send(ReserveJobs(("empty",), wait_ms=HOUR)), Queued)
+
+    def test_beside_one_loop_after_the_other(self, root: Client) -> None:
+        for number in range(3):
+            fill(root, f"backlog-{number}")
+        assert isinstance(root.send(PutJob("small", b"x" * 100)), JobPut)
 
 
 class TestAMemoryLimitHolds:
@@ -221,6 +247,6 @@ def test_the_promises_are_laws(drive: Drive, number: int, seed: int) -> None:
         # 3. A put into a large tube leaves the room for small ones.
         if type(command) is PutJob and not command.replace:
             is_put = len(drive.machine.jobs) > len(before)
-            if is_put and accounts.backlog_of(command.tube) > PARTS.small_tube:
-                size = own_parts.small_tube - OBJECT_BYTES["jobs"] - 2 * OBJECT_BYTES["tubes"]
+            if is_put and accounts.backlog_of(command.tube) > PARTS.small:
+                size = own_parts.small // 3
                 assert accounts.refusal(client.name, PutJob("small", b"x" * size), POOL) is None

@@ -163,7 +163,8 @@ def measure_backlog(body_bytes: int) -> list[int]:
         return PutJob("mail", body, key=key, name="shop.remind", at_ms=at_ms, replace=True)
 
     def failures() -> Iterator[Command]:
-        for number in rng.sample(range(total), total):
+        # A shuffled list would need as much memory as the failures.
+        for number in (at * 2_654_435_761 % total for at in range(total)):
             id = machine.jobs.views.id_of("mail", f"reminder-{number:07}") or 0
             reserved = drive.one(ReserveJob(id), ack=drive.seqs["n1", 1])
             assert isinstance(reserved, OneReserved)

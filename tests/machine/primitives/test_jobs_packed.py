@@ -265,3 +265,17 @@ def test_new_error_types_are_stored_when_messages_have_filled_their_room(drive: 
         drive.one(PutJob(tube, b""))
         fail(drive, store.last_id, "ValueError")
         assert store.jobs[store.last_id].error_type == "ValueError"
+
+
+def test_jobs_with_their_own_names_keep_their_error_types(drive: Drive) -> None:
+    drive.memory_pool = POOL
+    for number in range(500):
+        drive.one(PutJob("t", b"", name=f"invoice-{number}"))
+    accounts, store = drive.machine.core.accounts, store_of(drive)
+    before = accounts.total
+    for error_type in "KeyError", "ValueError":
+        for id in range(1, 501):
+            drive.one(KickJob(id))
+            fail(drive, id, error_type)
+        assert {job.error_type for job in store.jobs.values()} == {error_type}
+    assert reloaded(drive.machine).core.accounts.total == accounts.total == before

@@ -240,6 +240,7 @@ class _Members:
                 a new request for a repeated one while the node is joining or seems connected.
         """
         deadline_s, shown, polls = time.monotonic() + wait_ms / 1_000, "", 0
+        has_responded = False
         while True:
             node = None
             if (state := self.current()) is None:
@@ -260,8 +261,14 @@ class _Members:
                     exit_with(
                         exits.REFUSED, f"{name} becomes a voter automatically once this is fixed"
                     )
+            elif has_responded and state.ready and node.member != "lost" and not _responds(node):
+                progress = (
+                    f"{name} has disconnected. A node restarts to load a large snapshot, "
+                    "so leave it running; if it does not return, see its log."
+                )
             else:
                 progress = _progress(state, node, is_new=not replace_lost)
+                has_responded |= node.member != "lost" and _responds(node)
             if progress != shown:
                 echo_err(progress)
                 shown, polls = progress, 0

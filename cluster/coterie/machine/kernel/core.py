@@ -163,7 +163,7 @@ class Core:
             limit: number of such objects in the cluster.
             new: names of objects that do not exist.
             principal: their owner, if it is not that of the current request.
-            kind: the kind of grants, if the objects have no owner, and count only as grants of their holders.
+            kind: the kind as which they count, if their memory is checked elsewhere; such as the grants of locks.
         """
         if new:
             if principal is None:

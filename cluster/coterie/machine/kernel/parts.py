@@ -18,7 +18,7 @@ class Parts(NamedTuple):
 
     Attributes:
         data: the limit of all objects together, for requests that add data, such as jobs.
-        small: further room for small tubes, and for kinds of data of which a principal has as little.
+        small: further room for data, of which a tube may have at most as much as it leaves free.
         reserve: further room for sessions, locks, reservations and waits.
         errors: the messages and tracebacks of tasks, and of jobs that are not finished.
         keys, slots: the two tables of `keys.py`.
@@ -39,16 +39,6 @@ class Parts(NamedTuple):
     def objects(self) -> int:
         """The room of all objects."""
         return self.data + self.small + self.reserve
-
-    @property
-    def small_tube(self) -> int:
-        """The size up to which a tube is small. A second producer that loops takes only this much of `small`."""
-        return self.small // 4
-
-    @property
-    def prerequisites(self) -> int:
-        """The part of the reserve that the tubes, pools and resources of waiting clients may use."""
-        return self.reserve // 4
 
 
 def parts_of(pool: int) -> Parts:

@@ -97,18 +97,22 @@ def is_exhausted(job: Job, reservation: Reservation) -> bool:
 
 
 def storable(
-    error: LastError, traceback: str | None, job: Job, shapes: Shapes, accounts: Accounts
+    error: LastError, traceback: str | None, job: Job, shapes: Shapes | None, accounts: Accounts
 ) -> tuple[LastError, str | None]:
     """Return an error and its traceback as a job stores them.
 
     A tube gets its share of the free bytes for errors, so that the errors of other tubes stay whole. The first half of the
     share is for whole errors, and the second half for the beginnings of many more messages. A new type needs a shape.
     These have their own share, so a tube that is full of messages still stores the types.
+
+    Args:
+        shapes: None if the job has room for a new shape.
     """
     tube = job.tube
 
     def shape_bytes(stored: LastError) -> int:
-        return shapes.growth((tube.name, job.principal, job.name, stored.type))
+        key = tube.name, job.principal, job.name, stored.type
+        return 0 if shapes is None else shapes.growth(key)
 
     used = tube.job_error_bytes + shape_bytes(error)
     limit = share(tube.job_error_bytes, accounts.room_for_errors(job.principal))

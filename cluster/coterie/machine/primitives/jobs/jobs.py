@@ -742,14 +742,16 @@ class Jobs(WallTimePrimitive):
         return own_bytes(principal, *(jobs[one.job] for one in commands if one.job in jobs))
 
     def _refuse_put(self, command: PutJob) -> Refusal | None:
-        headroom = self._core.headroom
-        if (refusal := self._refuse_tube(command.tube)) is not None:
+        core, store, headroom = self._core, self.store, self._core.headroom
+        # With a kind, this checks only the number of tubes. Their memory is part of the growth of a put.
+        if command.tube not in store.tubes and (
+            refusal := core.full("tubes", limits.TUBES_MAX, command.tube, kind="tubes")
+        ):
             return refusal
         if command.key is not None and not command.replace and (other := self._with_key(command)):
             return DuplicateKey(command.tube, command.key, other.id, STATES[other.state])
         if command.is_id and (in_use := compat.id_in_use(self.store.jobs, command)) is not None:
             return in_use
-        core, store = self._core, self.store
         objects = len(store.jobs.objects)
         if refusal := core.too_many("jobs", "jobs", limits.JOBS_MAX, objects, headroom):
             return refusal

@@ -3,8 +3,8 @@
 All jobs with the same tube, principal, name and error type have one *shape*. So a packed job needs only the number of its
 shape, and the totals of the shapes let a snapshot be loaded without reading a job.
 
-A shape needs much more memory than a packed job. One without an error type is part of the put that creates it. A failure
-cannot be refused, so a shape with an error type counts like the texts of errors; see `failures.storable`.
+A shape needs much more memory than a packed job, and counts as data of the put that creates it. A failure cannot be
+refused, so a further shape for its error type is *extra*: it counts like the texts of errors; see `failures.storable`.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final, TypeAlias
 
+from coterie.api import limits
 from coterie.api.failures import TYPE_NOT_STORED
 from coterie.machine.kernel.accounts import OBJECT_BYTES, Accounts
 from coterie.machine.kernel.primitive import Record
@@ -19,7 +20,7 @@ from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.primitives.jobs.tubes import Job, Tube
 
 _SHAPE_BYTES: Final = 1_200
-"""Memory of a shape without its texts, and of its groups in the `FailureIndex`."""
+"""Memory of a shape with a short error type but without its name, and of its groups in the `FailureIndex`."""
 
 ShapeKey: TypeAlias = tuple[str, str, str | None, str]
 """The first four fields of a shape."""
@@ -30,6 +31,7 @@ class Shape(Record, gc=False):
 
     Attributes:
         error_type: empty for jobs without an error, or whose type is not stored.
+        is_extra: it counts as an error, and not as data.
         number: 0 until one of its jobs is packed.
         job_bytes, error_bytes: the sums of `Job.data_bytes` and of `JobCounters.error_bytes`.
     """
@@ -38,6 +40,7 @@ class Shape(Record, gc=False):
     principal: str
     name: str | None
     error_type: str
+    is_extra: bool = False
     number: int = 0
     jobs: int = 0
     job_bytes: int = 0
@@ -53,8 +56,10 @@ def key_of_shape(job: Job) -> ShapeKey:
 
 
 def _bytes_of(name: str | None, error_type: str) -> int:
+    if not (name or error_type):
+        return _SHAPE_BYTES
     # The index of failures has its own copies of the texts.
-    return _SHAPE_BYTES + 2 * text_bytes(name, error_type) if name or error_type else _SHAPE_BYTES
+    return _SHAPE_BYTES + 2 * text_bytes(name, error_type[limits.SHORT_ERROR_TYPE_LENGTH :])
 
 
 class Shapes:
@@ -62,7 +67,7 @@ class Shapes:
 
     Attributes:
         by_key: all of them.
-        by_number: those with a number.
+        by_number: the shapes with a number.
         last_number: the highest number that a shape has had.
     """
 
@@ -77,10 +82,19 @@ class Shapes:
         """Return the memory of a shape if it does not exist yet, or else 0."""
         return 0 if key in self.by_key else _bytes_of(key[2], key[3])
 
-    def count(self, job: Job, sign: int) -> None:
-        """Add (1) or remove (-1) a job and its memory."""
+    def is_own(self, job: Job) -> bool:
+        """Return whether a job has a shape for itself, which is not extra. Its next shape can take that room."""
+        shape = self.by_key[key_of_shape(job)]
+        return shape.jobs == 1 and not shape.is_extra
+
+    def count(self, job: Job, sign: int, has_room: bool = False) -> None:
+        """Add (1) or remove (-1) a job and its memory.
+
+        Args:
+            has_room: the job was just removed from its own shape, so a new one is not extra.
+        """
         if (shape := self.by_key.get(key := key_of_shape(job))) is None:
-            shape = self.by_key[key] = Shape(*key)
+            shape = self.by_key[key] = Shape(*key, bool(key[3]) and not has_room)
         job.principal, job.name = shape.principal, shape.name  # See `share_texts`.
         size, errors = sign * job.data_bytes, 0
         shape.job_bytes += size
@@ -123,7 +137,7 @@ class Shapes:
         """Change the totals of a principal and a tube. `shapes` is 1 for a new shape, and -1 for a removed one."""
         if shapes:
             own = shapes * _bytes_of(shape.name, shape.error_type)
-            if shape.error_type:
+            if shape.is_extra:
                 errors += own
                 tube.error_type_bytes += own
             else:

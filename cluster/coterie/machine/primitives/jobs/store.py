@@ -305,9 +305,9 @@ class JobStore:
         job.key = None
         self._weigh(job, 1)
 
-    def _weigh(self, job: Job, sign: int) -> None:
-        """Add the size of a job to the totals, or subtract it."""
-        self.shapes.count(job, sign)
+    def _weigh(self, job: Job, sign: int, has_room: bool = False) -> None:
+        """Add the size of a job to the totals, or subtract it; see `Shapes.count`."""
+        self.shapes.count(job, sign, has_room)
         self.bytes += sign * job.size
 
     def _claim_key(self, job: Job) -> None:
@@ -613,16 +613,16 @@ class JobStore:
         worker = failure.worker
         if worker is None and session is not None:
             worker = session.name or session.id
-        counters = job.counters
+        counters, has_room = job.counters, self.shapes.is_own(job)
         self._weigh(job, -1)
         self.core.tallies.count(KIND, job.tube.name, "failed")
         job.tube.health.count_attempt(has_failed=True)
         counters.failures += 1
         error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
         counters.last_error, counters.traceback = failures.storable(
-            error, traceback or None, job, self.shapes, self.core.accounts
+            error, traceback or None, job, None if has_room else self.shapes, self.core.accounts
         )
-        self._weigh(job, 1)
+        self._weigh(job, 1, has_room)
 
     def after_death(
         self, job: Job, reservation: Reservation, error_type: str, session: Session | None

@@ -34,10 +34,10 @@ class _Packed(msgspec.Struct, array_like=True, gc=False):
     """A job without its id and its shape. Most times are stored as their distance from another one, which is shorter.
 
     Attributes:
-        lead_ms: `due_at_ms` after `created_at_ms`.
-        delay_ms: before `lead_ms`.
-        rank: of a failed job; of a delayed or retrying one, after the end of `delay_ms`.
-        at_ms: after `due_at_ms`.
+        lead_ms: the time from `created_at_ms` to `due_at_ms`.
+        delay_ms: `lead_ms` less the delay.
+        rank: the number of a failed job; for a delayed or retrying one, its due time less the end of its delay.
+        at_ms: the date less `due_at_ms`.
         history: see `_relative`.
     """
 

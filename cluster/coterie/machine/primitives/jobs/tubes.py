@@ -587,7 +587,7 @@ class Tube:
         urgent: number of ready jobs with a priority below URGENT_BELOW.
         suspects: number of ready jobs that are suspects.
         job_bytes, job_error_bytes: the counted memory of its jobs, and of the texts of their errors.
-        error_type_bytes: the part of `job_error_bytes` that is for shapes.
+        error_type_bytes: the part of `job_error_bytes` that is for extra shapes.
         health: its recent failures.
         groups: None if no job has a group.
         turn: the turn of the jobs without a group, which take turns with the groups; see `Group`.
