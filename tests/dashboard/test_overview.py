@@ -66,7 +66,7 @@ async def test_each_kind_of_object_has_a_link(api: Api, page: Page) -> None:
 
 async def test_a_filling_memory_is_shown_with_its_largest_tube(api: Api, page: Page) -> None:
     api.node.memory_pool = 1_600_000
-    api.node.carry_out(PutJob("archive", bytes(880_000)))
+    api.node.carry_out(PutJob("archive", bytes(830_000)))
     await page.goto(f"http://{api.host}:{api.port}/")
     lines = page.get_by_role("list", name="Needs attention")
     await expect(lines).to_contain_text("Objects use 90%")

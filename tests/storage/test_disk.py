@@ -240,19 +240,21 @@ def test_a_closed_disk_keeps_no_descriptor(tmp_path: pathlib.Path) -> None:
 
 
 def test_the_space_of_a_large_file_is_freed_by_another_thread(tmp_path: pathlib.Path) -> None:
-    """The system frees it at the last close, and needs 200 ms for a large snapshot."""
-    disk, closes = OsDisk(tmp_path), []
-    for name, size in ("small", 100), ("large", 4 << 20):
+    """The system needs 200 ms to free a large snapshot. A file with another link must stay whole."""
+    disk, works = OsDisk(tmp_path), []
+    for name, size in ("small", 100), ("large", 20 << 20), ("linked", 20 << 20):
         (tmp_path / name).write_bytes(bytes(size))
-        with mock.patch("coterie.storage.disk.in_thread", closes.append):
-            disk.unlink(name)
+    (tmp_path / "copy").hardlink_to(tmp_path / "linked")
+    with (tmp_path / "large").open("rb") as large:
+        with mock.patch("coterie.storage.disk.in_thread", works.append):
+            for name in "small", "large", "linked":
+                disk.unlink(name)
+        assert (disk.names(), os.fstat(large.fileno()).st_size) == (["copy"], 20 << 20)
+        [free] = works
+        free()
+        assert os.fstat(large.fileno()).st_size <= 8 << 20
+    assert disk.size("copy") == 20 << 20
     disk.close()
-    [close] = closes
-    [descriptor] = close.args
-    assert (disk.names(), os.fstat(descriptor).st_size) == ([], 4 << 20)
-    close()
-    with pytest.raises(OSError, match="Bad file descriptor"):
-        os.fstat(descriptor)
 
 
 def test_a_path_is_not_a_valid_name(tmp_path: pathlib.Path) -> None:

@@ -15,7 +15,6 @@ import pathlib
 import sys
 import tempfile
 from collections.abc import Iterator
-from functools import partial
 from typing import BinaryIO, Final, NoReturn, Protocol
 
 from coterie.storage.background import in_thread
@@ -28,6 +27,7 @@ loop."""
 _SPARE_DESCRIPTORS: Final = 4
 _CHECKED_BYTES: Final = 64
 _LARGE_FILE_BYTES: Final = 2 << 20
+_FREED_STEP_BYTES: Final = 8 << 20
 
 # After a larger write, Linux caches the file in units of that size, and each sync processes a whole unit.
 _ZEROS: Final = bytes(4096)
@@ -148,6 +148,26 @@ class Disk(Protocol):
 
     def free_bytes(self) -> int:
         """Return the space available to unprivileged processes."""
+
+
+def close_unnamed(file: BinaryIO) -> None:
+    """Close a file that has no name any more; a large one in a thread.
+
+    The system then frees its space, and needs 200 ms and more for a large snapshot or backup.
+    """
+    found = os.fstat(file.fileno())
+
+    def free() -> None:
+        with file:
+            # In steps, because a sync of the journal may have to wait for one.
+            for size in range(found.st_size, 0, -_FREED_STEP_BYTES):
+                file.truncate(size)
+
+    # An operator may have made another link to it.
+    if found.st_size >= _LARGE_FILE_BYTES and not found.st_nlink:
+        in_thread(free)
+    else:
+        file.close()
 
 
 class OsDisk:
@@ -282,15 +302,15 @@ class OsDisk:
     def unlink(self, name: str) -> None:
         """See `Disk`."""
         self.check()
-        path, descriptor = self._at(name), None
-        # The system frees the space when the last descriptor is closed, and needs 200 ms for a large snapshot.
+        path, file = self._at(name), None
         with contextlib.suppress(OSError):
-            if path.stat().st_size >= _LARGE_FILE_BYTES:
-                descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        with self._fatal("unlink", name):
-            path.unlink()
-        if descriptor is not None:
-            in_thread(partial(os.close, descriptor))
+            file = path.open("r+b")
+        try:
+            with self._fatal("unlink", name):
+                path.unlink()
+        finally:
+            if file is not None:
+                close_unnamed(file)
 
     def sync_directory(self) -> None:
         """See `Disk`."""
