@@ -1,6 +1,7 @@
 """An hour on real processes, to find slow leaks: three equal rounds of incidents, of which the last may need no more than the second.
 
-Node n1 never restarts, because a restart would hide a leak. Node n2 restarts in each round, and so shows how much memory the state needs.
+Node n3 never restarts, because a restart would hide a leak. Node n2 is killed in each round, and so shows how much memory the state needs.
+Node n1 falls behind in each round, and restarts itself to load a snapshot.
 """
 
 from __future__ import annotations
@@ -129,6 +130,9 @@ async def long_run(drill: Drill) -> None:
     for (resource, owner), value in last.items():
         limit = _GROWTH_MAX * before[resource, owner] + _NOISE[resource]
         drill.require("recovers", value <= limit, f"the {resource} of {owner} still grows")
+    output = (drill.bed.root / "logs" / "n3.log").read_text()
+    has_restarted = "restarting to load a snapshot" in output
+    drill.require("recovers", not has_restarted, "n3 has restarted, which would hide a leak")
     for node in "n1", "n3":
         ratio = last["memory", node] / last["memory", "n2"]
         problem = f"{node} needs {ratio:.2f} times the memory of a node that has restarted"
