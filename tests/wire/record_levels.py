@@ -25,6 +25,7 @@ import coterie.machine
 from coterie.api.contract import COMMANDS, OUTCOMES
 from coterie.api.schema import levels
 from coterie.machine import snapshot
+from coterie.machine.primitives.jobs.table import PackedJob
 from coterie.version import FORMAT
 from tests.gateway.example_requests import EXAMPLES
 from tests.wire import level_logs
@@ -95,7 +96,7 @@ def stored_types(level: int) -> list[Any]:
                 for field in msgspec.structs.fields(kind)[: levels.size_at(kind, level)]:
                     visit(field.type)
 
-    for kind in (*COMMANDS, *OUTCOMES, snapshot.Head, *level_logs.RECORDS.values()):
+    for kind in (*COMMANDS, *OUTCOMES, snapshot.Head, *level_logs.RECORDS.values(), PackedJob):
         visit(kind)
     return [*found]
 

@@ -66,7 +66,7 @@ def fail(drive: Drive, job: int, error_type: str) -> None:
 
 @pytest.mark.parametrize("state", [READY, RETRYING, FAILED])
 def test_a_record_keeps_every_field(drive: Drive, state: int) -> None:
-    """If this fails for a new field of `Job`, add that field to `_Packed`."""
+    """If this fails for a new field of `Job`, add that field to `PackedJob`."""
     store = store_of(drive)
     values = {name: 100 + at for at, name in enumerate(JobCounters.__struct_fields__)}
     error = LastError("KeyError", "ü", "w", 77)

@@ -17,9 +17,11 @@ from msgspec.structs import replace
 from coterie.api import limits
 from coterie.api.failures import TYPE_NOT_STORED, LastError
 from coterie.api.jobs import Retry
+from coterie.api.schema import levels
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.packed import Records
 from coterie.machine.kernel.parts import parts_of
+from coterie.machine.kernel.primitive import Record
 from coterie.machine.primitives.jobs.shapes import Shapes
 from coterie.machine.primitives.jobs.tubes import FAILED, READY, Job, JobCounters, Tube
 
@@ -30,7 +32,7 @@ _QUEUE_PART: Final = 4
 """A queue leaves room for this part of its length. So beside a backlog, the jobs of short queues stay objects."""
 
 
-class _Packed(msgspec.Struct, array_like=True, gc=False):
+class PackedJob(Record, gc=False):
     """A job without its id and its shape. Most times are stored as their distance from another one, which is shorter.
 
     Attributes:
@@ -60,7 +62,7 @@ class _Packed(msgspec.Struct, array_like=True, gc=False):
     history: JobCounters | None
 
 
-_encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(_Packed).decode
+_encode, _decode = msgspec.msgpack.Encoder().encode, msgspec.msgpack.Decoder(PackedJob).decode
 
 
 def _relative(past: JobCounters, job: Job, error_type: str) -> JobCounters:
@@ -125,7 +127,7 @@ class JobTable(Mapping[int, Job]):
         lead_ms, rank = job.due_at_ms - job.created_at_ms, 0
         if state != READY:
             rank = job.rank if state == FAILED else job.rank - job.created_ms - job.delay_ms
-        packed = _Packed(
+        packed = PackedJob(
             self._shapes.number_of(job),
             job.body,
             job.is_text,
@@ -144,6 +146,9 @@ class JobTable(Mapping[int, Job]):
             None if job.at_ms is None else job.at_ms - job.due_at_ms,
             job.history and _relative(job.history, job, ""),
         )
+        if (level := self._core.level) < levels.LEVEL:
+            # Snapshots copy these bytes, so all versions that read this level must write the same ones.
+            packed = levels.plain(packed, level)
         try:
             _decode(record := _encode(packed))
         except (msgspec.ValidationError, OverflowError):
