@@ -188,6 +188,7 @@ class Drill:
 
 
 @pytest.mark.floods
+@pytest.mark.timeout(3_600)  # Its 300,000 jobs take 20 minutes on two cores.
 @pytest.mark.parametrize("access", [False, True], ids=["open", "access"])
 async def test_a_full_cluster_survives_and_can_be_emptied(tmp_path: Path, access: bool) -> None:
     async with contextlib.AsyncExitStack() as stack:
