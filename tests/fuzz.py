@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from structlog.testing import capture_logs
 
 from coterie.api.channel import JSON, PATH
+from coterie.api.cron import parse_cron
 from coterie.api.limits import CRON_TEXT_MAX
 from coterie.fronts.beanstalkd.parser import Parser
 from coterie.fronts.gate import cookies
@@ -131,7 +132,7 @@ def sql(data: bytes) -> None:
 def cron(data: bytes) -> None:
     """Parse a cron expression, and compute its next slot as the leader does."""
     try:
-        schedule = schedules.parse_cron(data[:CRON_TEXT_MAX].decode("latin-1"))
+        schedule = parse_cron(data[:CRON_TEXT_MAX].decode("latin-1"))
     except ValueError:
         return
     schedules.following(schedule, NOW_MS, NOW_MS)

@@ -10,17 +10,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from coterie.api.cron import ALIASES, parse_cron
 from coterie.api.limits import WALL_MS_MAX
 from coterie.api.schedules import SKIP, SetSlot, SlotRequest, Timing
 from coterie.node.schedules import (
-    ALIASES,
     MISSED_COUNTED_MAX,
     NextSlot,
     _own_window_ms,
     answer,
     following,
     jitter,
-    parse_cron,
 )
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000

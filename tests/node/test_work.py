@@ -8,6 +8,7 @@ import pytest
 
 from coterie import errors
 from coterie.api.batch import Batch
+from coterie.api.cron import parse_cron
 from coterie.api.jobs import DeleteJob, KeepTubes, PurgeTube, PutJob, ReserveJobs
 from coterie.api.schedules import JobTemplate, SetSchedule
 from coterie.api.schema.base import Command
@@ -16,7 +17,7 @@ from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.machine.primitives.jobs.tubes import Job, JobQueue
 from coterie.node.leadership import LeaderTerm
 from coterie.node.proposer import SlotProposer
-from coterie.node.schedules import following, parse_cron
+from coterie.node.schedules import following
 from coterie.node.settings import NodeSettings
 from tests.machine.drive import Drive, set_steps
 from tests.node.nodes import Make

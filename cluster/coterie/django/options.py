@@ -14,6 +14,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from msgspec import Meta
 
+from coterie.api.cron import parse_cron
 from coterie.api.jobs import GroupLimit, RateLimit
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.schedules import OverlapRule
@@ -21,7 +22,6 @@ from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import ms_of
 from coterie.django.compat import tasks
 from coterie.django.discovery import find_tasks
-from coterie.node.schedules import parse_cron
 
 S = TypeVar("S", bound="Section")
 

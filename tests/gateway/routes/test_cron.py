@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from coterie.api.cron import parse_cron
 from coterie.api.schedules import SlotRequest
-from coterie.node.schedules import MISSED_COUNTED_MAX, answer, following, parse_cron
+from coterie.node.schedules import MISSED_COUNTED_MAX, answer, following
 from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.routes.test_schedules import schedule

@@ -7,6 +7,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from coterie.api.cron import parse_cron
 from coterie.api.jobs import HTTP_BODY_BYTES_MAX
 from coterie.api.schedules import (
     OPERATIONS,
@@ -33,7 +34,6 @@ from coterie.gateway.operations.payloads import to_optional_bytes
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import name_in, one
 from coterie.gateway.routes.jobs import job_options
-from coterie.node.schedules import parse_cron
 
 EVERY_MS_MIN: Final = 1_000
 CATCHUP_MS_MIN: Final = 1_000
