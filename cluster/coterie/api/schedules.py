@@ -53,6 +53,12 @@ from coterie.api.schema.fields import (
 from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, Body, read, write
 from coterie.api.schema.settings import ALL, KEEP, Named, Settings
 
+# The ranges of the durations in a request.
+EVERY_MS_MIN: Final = 1_000
+CATCHUP_MS_MIN: Final = 1_000
+JITTER_MS_MAX: Final = 24 * 3_600_000
+YEAR_MS: Final = 366 * 24 * 3_600_000
+
 CronText = Annotated[str, Meta(max_length=limits.CRON_TEXT_MAX)]
 
 OverlapRule: TypeAlias = Literal["skip", "buffer", "allow"]

@@ -10,8 +10,12 @@ from msgspec.structs import replace
 from coterie.api.cron import parse_cron
 from coterie.api.jobs import HTTP_BODY_BYTES_MAX
 from coterie.api.schedules import (
+    CATCHUP_MS_MIN,
+    EVERY_MS_MIN,
+    JITTER_MS_MAX,
     OPERATIONS,
     OVERLAP_RULES,
+    YEAR_MS,
     JobTemplate,
     ScheduleJob,
     ScheduleNotFound,
@@ -34,11 +38,6 @@ from coterie.gateway.operations.payloads import to_optional_bytes
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import name_in, one
 from coterie.gateway.routes.jobs import job_options
-
-EVERY_MS_MIN: Final = 1_000
-CATCHUP_MS_MIN: Final = 1_000
-JITTER_MS_MAX: Final = 24 * 3_600_000
-YEAR_MS: Final = 366 * 24 * 3_600_000
 
 CRON_LENGTH_MAX: Final = 4 * 1024
 """Of all different cron expressions in one batch, because a node parses them in one step."""
