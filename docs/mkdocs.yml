@@ -102,6 +102,7 @@ nav:
       - tutorial.md
       - tutorials/lab.md
       - tutorials/sale.md
+      - tutorials/functions.md
       - tutorials/django.md
       - incidents.md
       - troubleshooting.md
@@ -132,6 +133,7 @@ nav:
       - reference/jobs.md
   - Python:
       - sdk.md
+      - functions.md
       - fencing-kit.md
       - Testing with pytest: testing.md
       - reference/sdk.md
@@ -141,6 +143,7 @@ nav:
           - Sessions, locks and semaphores: reference/python/session.md
           - Tickets: reference/python/tickets.md
           - FIFO queues and waiting rooms: reference/python/queues.md
+          - Functions as jobs: reference/python/app.md
           - Jobs and workers: reference/python/jobs.md
           - Tasks and elections: reference/python/tasks.md
           - asyncio: reference/python/asyncio.md

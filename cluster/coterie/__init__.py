@@ -12,6 +12,7 @@ from coterie.version import __version__
 
 # Without `otel`, which needs an extra.
 __all__ = [
+    "App",
     "AsyncClaim",
     "AsyncClient",
     "AsyncElection",
@@ -52,6 +53,7 @@ if TYPE_CHECKING:
     from coterie.client import otel as otel
     from coterie.errors import CoterieError, LockHeld, LockLost
     from coterie.types import (
+        App,
         AsyncClaim,
         AsyncClient,
         AsyncElection,

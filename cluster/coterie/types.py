@@ -8,6 +8,8 @@ from coterie.api.schema.durations import Length as Length
 from coterie.client.aio import AsyncClient as AsyncClient
 from coterie.client.fifos import AsyncFifo as AsyncFifo
 from coterie.client.fifos import AsyncTurn as AsyncTurn
+from coterie.client.functions.app import App as App
+from coterie.client.functions.app import JobFunction as JobFunction
 from coterie.client.jobs import AsyncJob as AsyncJob
 from coterie.client.jobs import AsyncTube as AsyncTube
 from coterie.client.leases.holds import State as State

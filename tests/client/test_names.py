@@ -81,7 +81,8 @@ def test_every_class_of_the_reference_is_exported() -> None:
 def test_the_names_are_few_and_follow_httpx() -> None:
     assert len(coterie.__all__) < 35
     for name, each in vars(coterie.types).items():
-        if inspect.isclass(each):
+        # Like a task of Django, a function has both `put` and `aput`.
+        if inspect.isclass(each) and name != "JobFunction":
             is_async = bool(inspect.getmembers(each, inspect.iscoroutinefunction))
             assert name.startswith("Async") == is_async, name
             assert not name.startswith("Sync")

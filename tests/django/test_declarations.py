@@ -16,7 +16,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 
 from coterie.django import compat
-from coterie.django.declarations import Declarations
+from coterie.django.declarations import BackendDeclarations
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.django.working import finished, working
 
@@ -44,7 +44,7 @@ def apply(*arguments: str) -> list[str]:
 
 
 def start_worker(backend: Any) -> None:
-    Declarations(backend.config, backend.client).create_missing()
+    BackendDeclarations(backend.config, backend.client).create_missing()
 
 
 @pytest.mark.parametrize(

@@ -141,6 +141,25 @@ def test_nothing_is_lost_overlaps_or_stays_blocked(
     assert (left.ready, left.delayed, left.reserved, left.retrying, left.failed) == (0, 0, 0, 0, 2)
 
 
+@pytest.mark.coterie_nodes(1)
+def test_a_worker_exits_by_itself_or_is_reloaded(
+    coterie_fresh_cluster: ProcessCluster, tmp_path: Path
+) -> None:
+    settings = SETTINGS + 'del OPTIONS["SCHEDULES"]'
+    release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS)
+    tube, log = coterie_fresh_cluster.client().tube("default"), tmp_path / "ann.log"
+    release.shell("for n in (1, -1, 2, -2, 3): book.enqueue('ann', n)")
+    release.manage("coterie_worker", "--max-tasks", "2", "--concurrency", "4")
+    assert (log.read_text().split(), tube.show().failed) == (["1"], 1)
+    release.manage("coterie_worker", "--batch", "--concurrency", "4")
+    assert (log.read_text().split(), tube.show().failed) == (["1", "2", "3"], 2)
+
+    with release.worker("--reload"):
+        (tmp_path / "shop/shop/tasks.py").write_text(TASKS + NEW_TASKS)
+        release.shell("refund.enqueue('ann', 4)")
+        until(lambda: log.read_text().split()[-1] == "4")
+
+
 ENDLESS_TASKS = """
 import asyncio
 

@@ -129,7 +129,7 @@ async def test_examples_with_processes(tmp_path_factory: pytest.TempPathFactory)
 
 def is_asyncio(name: str) -> bool:
     module = WITH_EXAMPLES[name].__module__
-    return module.startswith("coterie.client.") and not module.startswith("coterie.client.sync")
+    return bool(re.match(r"coterie\.client\.(?!sync|functions)", module))
 
 
 async def run(name: str, names: dict[str, Any]) -> None:

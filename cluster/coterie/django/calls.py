@@ -15,6 +15,7 @@ from coterie.api.jobs import HTTP_BODY_BYTES_MAX
 from coterie.api.limits import NAME_BYTES_MAX, WALL_MS_MAX
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import ms_of
+from coterie.client.functions.declarations import as_request, optional_ms
 from coterie.client.rpc import operations
 from coterie.client.rpc.payloads import payload_of
 from coterie.client.rpc.requests import ApiRequest
@@ -126,20 +127,3 @@ def depth_of(value: object) -> int:
     """Return the number of levels of a JSON value."""
     items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
     return 1 + max(map(depth_of, items), default=0)
-
-
-def optional_ms(length: Any) -> int | None:
-    """Return a duration of the settings in milliseconds; None if it is not set."""
-    return None if length is None else ms_of(length)
-
-
-def as_request(members: dict[str, Any]) -> dict[str, Any]:
-    """Return members of a view as those of a request, which has the duration `x` for `x_ms`."""
-    request: dict[str, Any] = {}
-    for name, value in members.items():
-        if name.endswith("_ms"):
-            request[name.removesuffix("_ms")] = None if value is None else f"{value}ms"
-        else:
-            is_nested = isinstance(value, dict) and name != "body"
-            request[name] = as_request(value) if is_nested else value
-    return request

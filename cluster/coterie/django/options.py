@@ -20,6 +20,7 @@ from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.schedules import OverlapRule
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import ms_of
+from coterie.client.functions.declarations import schedule_prefix
 from coterie.django.compat import tasks
 from coterie.django.discovery import find_tasks
 
@@ -197,7 +198,7 @@ class Config:
     @property
     def schedule_prefix(self) -> str:
         """The start of the names of its schedules in the cluster, by which a deployment recognizes them."""
-        return self.tube(f"{self.alias}.schedules/")
+        return schedule_prefix(self.tube(self.alias))
 
     def tube(self, queue: str) -> str:
         """Return the name of the tube of a queue."""

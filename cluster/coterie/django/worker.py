@@ -24,6 +24,7 @@ from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.attempts import use_time_limits
 from coterie.client.workers.offloading import current_call
 from coterie.client.workers.service import GRACE, has_functions
+from coterie.client.workers.worker import limit_work
 from coterie.django import results
 from coterie.django.calls import bind, call_in
 from coterie.django.compat import Status, base, normalize_json, signals, tasks
@@ -71,6 +72,10 @@ class TaskWorker:
             *map(config.tube, queues), handle=self._handle, concurrency=concurrency
         )
         use_time_limits(inner_of(self._worker), self._limit_ms_of)
+
+    def limit(self, *, max_tasks: int | None = None, batch: bool = False) -> None:
+        """Let `run` return after a number of attempts, or when no task is ready or in progress."""
+        limit_work(inner_of(self._worker), max_jobs=max_tasks, burst=batch)
 
     def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Run tasks until `stop` or a signal, as `Worker.run` of the client.

@@ -85,12 +85,12 @@ def coterie() -> Iterator[VirtualCluster]:
     `coterie.async_client()` and `coterie.client()` create clients that use the simulated time;
     `coterie.url` is for other programs. `coterie.advance("30s")` advances the time immediately.
     `cut`, `pause`, `fail_next` and `lose_next` simulate failures. Works in functions and
-    coroutines.
+    coroutines. Each `App` uses this cluster during the test.
     """
     _check_platform("coterie")
     from coterie.testing.virtual import VirtualCluster  # noqa: PLC0415 - keeps the start of pytest fast
 
-    with VirtualCluster() as cluster, _isolated(cluster.url):
+    with VirtualCluster() as cluster, _isolated(cluster.url), _for_apps(cluster):
         yield cluster
 
 
@@ -116,6 +116,7 @@ def coterie_cluster(
     with (
         _processes("coterie_cluster", tmp_path_factory, request.config, None) as cluster,
         _isolated(*cluster.urls),
+        _for_apps(cluster),
     ):
         request.config.stash[_SHARED] = cluster
         yield cluster
@@ -135,6 +136,7 @@ def coterie_fresh_cluster(
             "coterie_fresh_cluster", tmp_path_factory, request.config, request.node
         ) as cluster,
         _isolated(*cluster.urls),
+        _for_apps(cluster),
     ):
         _of_test(request.node)[cluster] = 0
         yield cluster
@@ -189,6 +191,12 @@ def _isolated(*defaults: str) -> AbstractContextManager[None]:
     from coterie.testing.isolation import isolated  # noqa: PLC0415 - keeps the start of pytest fast
 
     return isolated(*defaults)
+
+
+def _for_apps(cluster: VirtualCluster | ProcessCluster) -> AbstractContextManager[None]:
+    from coterie.client.functions.app import redirect_apps  # noqa: PLC0415 - keeps the start of pytest fast
+
+    return redirect_apps(cluster.client)
 
 
 def _log_of(cluster: ProcessCluster, since: int) -> str:

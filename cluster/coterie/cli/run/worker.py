@@ -1,25 +1,26 @@
-"""`coterie worker`: run a worker of the Python SDK that a module defines."""
+"""`coterie worker`: run an app, or a worker of the Python SDK, that a module defines."""
 
 from __future__ import annotations
 
 import inspect
 import logging
-import os
-import pkgutil
-import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
 
 import click
 
 from coterie.cli.support import exits
-from coterie.cli.support.options import Duration, child_environ, cluster_options, setting
+from coterie.cli.support.modules import imported
+from coterie.cli.support.options import Duration, cluster_options, setting
 from coterie.errors import ClientClosed
 
 EPILOG = """
 \b
 Examples:
+  coterie worker shop.jobs:app --concurrency 8
+  coterie worker shop.jobs:app --tube mail --burst
   coterie worker shop.jobs:worker
   coterie worker shop.jobs:send_mail --tube mail --concurrency 4
 
@@ -32,18 +33,25 @@ Exit codes: see coterie --help
 """
 
 
-@click.command("worker", short_help="Run a worker that a Python module defines.", epilog=EPILOG)
+@click.command("worker", short_help="Run the jobs of a Python app.", epilog=EPILOG)
 @click.argument("target", metavar="MODULE:ATTRIBUTE")
 @click.option(
     "--tube",
     "tubes",
     multiple=True,
-    help="ATTRIBUTE is a function: call it with each job of this tube; can be repeated.",
+    help="Take the jobs of this tube; can be repeated.  [all tubes of the app]",
 )
 @click.option(
     "--concurrency",
     type=click.IntRange(1, 1_000),
-    help="With --tube: number of jobs at the same time.  [default: 1]",
+    help="Number of jobs at the same time.  [default: 1]",
+)
+@click.option("--max-jobs", type=click.IntRange(1), help="Exit after this number of attempts.")
+@click.option("--burst", is_flag=True, help="Exit when no job is ready or in progress.")
+@click.option(
+    "--reload",
+    is_flag=True,
+    help="For development: restart when a Python file below the current folder changes. Needs the package watchfiles.",
 )
 @setting("--grace grace_ms", Duration(0), "25s", "Time for running handlers after a signal.")
 @cluster_options
@@ -51,35 +59,77 @@ def command(
     target: str,
     tubes: tuple[str, ...],
     concurrency: int | None,
+    max_jobs: int | None,
+    burst: bool,
+    reload: bool,
     grace_ms: int,
     endpoints: tuple[str, ...],
 ) -> None:
-    """Run a worker or runner of the Python SDK until SIGTERM or Ctrl-C.
+    """Run the functions of a coterie.App as jobs, until SIGTERM or Ctrl-C.
 
-    ATTRIBUTE is the result of client.worker(…) or client.runner(…), of the sync or the
-    asyncio client. With --tube, it is a function that handles a job.
+    The worker first creates the schedules of the app that are missing. To change or remove
+    them, run coterie schedules apply.
+
+    ATTRIBUTE can also be a function that handles each job of --tube, or the result of
+    client.worker(…) or client.runner(…), of the sync or the asyncio client.
     """
+    from coterie.client.workers.reloading import is_reloaded, reload_on_changes
+
+    if reload and not is_reloaded():
+        with _as_usage_error():
+            reload_on_changes()
+        return
+    found = imported(target, endpoints)
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    service = _service_for(target, found, tubes, concurrency)
+    if max_jobs or burst:
+        _limit(service, max_jobs, burst)
+    with exits.on_error("coterie worker"):
+        _run(service, grace_ms)
+
+
+def _service_for(target: str, found: Any, tubes: tuple[str, ...], concurrency: int | None) -> Any:
+    """Return the worker or the runner for the attribute of a module."""
     from coterie.client.aio import AsyncClient
+    from coterie.client.functions.app import App, JobFunction
     from coterie.client.sync.client import Client, Runner, Worker
     from coterie.client.workers.runner import AsyncRunner
     from coterie.client.workers.worker import AsyncWorker
 
-    if concurrency is not None and not tubes:
-        raise click.UsageError("--concurrency needs --tube")
-    # Clients of the module use the same cluster.
-    os.environ.update(child_environ(os.environ, endpoints))
-    found = _imported(target)
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    if tubes and callable(found):
+    if isinstance(found, App):
+        with _as_usage_error():
+            return found.worker(*tubes, concurrency=concurrency or 1)
+    if isinstance(found, Worker | Runner | AsyncWorker | AsyncRunner):
+        if tubes or concurrency:
+            raise click.UsageError(
+                f"{target} has its own settings; remove --tube and --concurrency"
+            )
+        return found
+    if tubes and callable(found) and not isinstance(found, JobFunction):
         client = AsyncClient() if inspect.iscoroutinefunction(found) else Client()
-        found = client.worker(*tubes, handle=found, concurrency=concurrency or 1)
-    elif tubes or not isinstance(found, Worker | Runner | AsyncWorker | AsyncRunner):
-        raise click.UsageError(
-            f"{target} is a {type(found).__name__}; expected a worker, a runner, or "
-            "a function together with --tube"
-        )
-    with exits.on_error("coterie worker"):
-        _run(found, grace_ms)
+        return client.worker(*tubes, handle=found, concurrency=concurrency or 1)
+    raise click.UsageError(
+        f"{target} is a {type(found).__name__}; expected a coterie.App, a worker, a runner, or "
+        "a function together with --tube"
+    )
+
+
+def _limit(service: Any, max_jobs: int | None, burst: bool) -> None:
+    from coterie.client.sync.mixins import Handle, inner_of
+    from coterie.client.workers.worker import AsyncWorker, limit_work
+
+    inner = inner_of(service) if isinstance(service, Handle) else service
+    if not isinstance(inner, AsyncWorker):
+        raise click.UsageError("--max-jobs and --burst are for jobs; a runner has tasks")
+    limit_work(inner, max_jobs=max_jobs, burst=burst)
+
+
+@contextmanager
+def _as_usage_error() -> Iterator[None]:
+    try:
+        yield
+    except (NameError, TypeError, ValueError) as error:
+        raise click.UsageError(str(error)) from None
 
 
 def _run(service: Any, grace_ms: int) -> None:
@@ -110,22 +160,3 @@ def _run(service: Any, grace_ms: int) -> None:
                     has_functions = run_with(service, close_if_functions_run)
                 if has_functions:
                     exit_soon(code)
-
-
-def _imported(target: str) -> Any:
-    """Return the attribute of a module. Errors in the code of the module keep their tracebacks."""
-    module, _, attribute = target.partition(":")
-    if not all(part.isidentifier() for part in (*module.split("."), attribute)):
-        raise click.UsageError(f'invalid name "{target}"; expected one such as shop.jobs:worker')
-    sys.path.insert(0, "")
-    try:
-        found = getattr(pkgutil.resolve_name(f"{module}:"), attribute, None)
-    except ModuleNotFoundError as error:
-        if not f"{module}.".startswith(f"{error.name}."):
-            raise
-        raise click.UsageError(
-            f'there is no module "{module}" here or in the Python path'
-        ) from None
-    if found is None:
-        raise click.UsageError(f'module "{module}" has no attribute "{attribute}"')
-    return found

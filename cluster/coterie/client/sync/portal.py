@@ -30,6 +30,7 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar
 from coterie.client.leases.blocks import Block
 from coterie.client.leases.renewer import CALLER, caller
 from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.running_attempt import wake
 from coterie.errors import ClientClosed
 
 T = TypeVar("T")
@@ -62,6 +63,7 @@ class _Call(Generic[T]):
         is_interrupted: the caller was interrupted.
         is_settled: the coroutine has ended, and there is nothing to release.
         ended, settled: locked until the coroutine has ended, and until `is_settled`.
+        on_end: called when the coroutine has ended, in any thread.
     """
 
     result: T
@@ -81,6 +83,7 @@ class _Call(Generic[T]):
         self._context = copy_context()
         self._task: asyncio.Task[Any] | None = None
         self.error: BaseException | None = None
+        self.on_end: Callable[[], object] | None = None
         self.is_taken = self.is_interrupted = self.is_settled = False
         self.ended, self.settled = threading.Lock(), threading.Lock()
         self.ended.acquire()
@@ -141,13 +144,18 @@ class _Call(Generic[T]):
             self.result = task.result()
             if self._undo is None:
                 self._settle()
-            self.ended.release()
+            self._report_end()
             self.check()
 
     def _end_with(self, error: BaseException) -> None:
         self.error, self._undo = error, None
         self._settle()
+        self._report_end()
+
+    def _report_end(self) -> None:
         self.ended.release()
+        if self.on_end is not None:
+            self.on_end()
 
     def _settle(self) -> None:
         self.is_settled = True
@@ -434,6 +442,34 @@ class Portal:
         finally:
             # The error refers to this frame.
             del call
+
+    async def run_async(self, coroutine: Coroutine[Any, Any, T]) -> T:
+        """Do the same as `run` for a task of another event loop. Its cancellation cancels the coroutine."""
+        loop = asyncio.get_running_loop()
+        ended: asyncio.Future[None] = loop.create_future()
+
+        def on_end() -> None:
+            # The loop of a cancelled caller may be closed.
+            with contextlib.suppress(RuntimeError):
+                loop.call_soon_threadsafe(wake, ended)
+
+        try:
+            background = self._background()
+        except RuntimeError:
+            coroutine.close()
+            raise
+        call = _Call(coroutine, None, None)
+        call.on_end = on_end
+        background.begin(call)
+        try:
+            await ended
+        except asyncio.CancelledError:
+            call.is_interrupted = True
+            background.soon(call.check)
+            raise
+        if call.error is not None:
+            raise call.error
+        return call.result
 
     def soon(self, call: Callable[[], object]) -> None:
         """Call a function in the loop without waiting for it; directly if no loop runs."""

@@ -5,8 +5,9 @@ from __future__ import annotations
 from argparse import ArgumentParser
 from typing import Any
 
+from coterie.client.functions.declarations import apply_and_describe
 from coterie.django.backend import CoterieBackend
-from coterie.django.declarations import Declarations
+from coterie.django.declarations import BackendDeclarations
 from coterie.django.management.base import BackendCommand
 
 
@@ -22,10 +23,6 @@ class Command(BackendCommand):
 
     def handle_backend(self, backend: CoterieBackend, options: dict[str, Any]) -> None:
         """Make the changes, and list them."""
-        declarations = Declarations(backend.config, backend.client)
-        changes = declarations.changes() if options["dry_run"] else declarations.apply()
-        for item, verb in changes.items():
-            done = f"Would {verb}" if options["dry_run"] else f"{verb.capitalize()}d"
-            self.stdout.write(f"{done} {item}")
-        if not changes:
-            self.stdout.write("No changes")
+        declarations = BackendDeclarations(backend.config, backend.client)
+        for line in apply_and_describe(declarations, dry_run=options["dry_run"]):
+            self.stdout.write(line)

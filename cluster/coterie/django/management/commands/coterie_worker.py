@@ -8,9 +8,10 @@ from typing import Any
 from django.core.management.base import CommandError
 
 from coterie.client.workers.exiting import exit_soon
+from coterie.client.workers.reloading import is_reloaded, reload_on_changes
 from coterie.client.workers.service import GRACE
 from coterie.django.backend import CoterieBackend
-from coterie.django.declarations import Declarations
+from coterie.django.declarations import BackendDeclarations
 from coterie.django.management.base import BackendCommand
 
 
@@ -30,12 +31,23 @@ class Command(BackendCommand):
             default=GRACE,
             help="time for running tasks after a signal (default: %(default)s)",
         )
+        add("--max-tasks", type=int, help="exit after this number of attempts")
+        add("--batch", action="store_true", help="exit when no task is ready or in progress")
+        add(
+            "--reload",
+            action="store_true",
+            help="for development: restart when a Python file changes; needs the package watchfiles",
+        )
 
     def handle_backend(self, backend: CoterieBackend, options: dict[str, Any]) -> None:
         """Run the worker."""
+        if options["reload"] and not is_reloaded():
+            reload_on_changes()
+            return
         queues = options["queue"] or backend.config.known_queues
         worker = backend.worker(queues, options["concurrency"])
-        Declarations(backend.config, backend.client).create_missing()
+        worker.limit(max_tasks=options["max_tasks"], batch=options["batch"])
+        BackendDeclarations(backend.config, backend.client).create_missing()
         self.stdout.write(f"Running the tasks of: {', '.join(queues)}")
         self.stdout.flush()
         code = 1

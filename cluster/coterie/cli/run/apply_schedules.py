@@ -1,0 +1,41 @@
+"""`coterie schedules apply`: the step of a deployment that sets the schedules of an app."""
+
+from __future__ import annotations
+
+import click
+
+from coterie.cli.support import exits
+from coterie.cli.support.modules import imported
+from coterie.cli.support.options import cluster_options
+
+EPILOG = """
+\b
+Examples:
+  coterie schedules apply shop.jobs:app --dry-run
+  coterie schedules apply shop.jobs:app
+
+The schedules of the app "shop" have names that start with "shop.schedules/". Others are left alone.
+A paused schedule stays paused.
+
+Exit codes: see coterie --help
+"""
+
+
+@click.command("apply", short_help="Set the schedules that a Python app declares.", epilog=EPILOG)
+@click.argument("target", metavar="MODULE:ATTRIBUTE")
+@click.option("--dry-run", is_flag=True, help="Only show the changes.")
+@cluster_options
+def command(target: str, dry_run: bool, endpoints: tuple[str, ...]) -> None:
+    """Create, change and remove schedules, as the functions of a coterie.App declare them.
+
+    Run this once in each deployment. A worker only creates missing schedules, because its
+    code may be that of an older version.
+    """
+    from coterie.client.functions.app import App, declarations_of
+    from coterie.client.functions.declarations import apply_and_describe
+
+    if not isinstance(app := imported(target, endpoints), App):
+        raise click.UsageError(f"{target} is a {type(app).__name__}; expected a coterie.App")
+    with exits.on_error("coterie schedules apply"):
+        for line in apply_and_describe(declarations_of(app, app.client), dry_run=dry_run):
+            click.echo(line)

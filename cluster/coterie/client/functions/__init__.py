@@ -1,0 +1,1 @@
+"""Functions as jobs: `App`, a thin layer over tubes, the worker and schedules."""

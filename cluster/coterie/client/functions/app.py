@@ -1,0 +1,358 @@
+"""`App`: define functions, put jobs that call them, and get a worker that runs them.
+
+    app = App("shop")
+
+    @app.job(tube="mail", max_failures=5)
+    def welcome(user_id: int) -> None: ...
+
+    welcome.put(user_id=7)
+
+The job is an ordinary one. Its name is that of the function, and its body is a JSON object of the arguments.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from contextlib import contextmanager
+from copy import copy
+from functools import partial, update_wrapper
+from pathlib import Path
+from typing import Any, Generic, ParamSpec, Self, TypeVar, cast, overload
+
+from msgspec.structs import asdict
+
+from coterie.api.schedules import OverlapRule
+from coterie.api.schema.durations import Length
+from coterie.client.functions.declarations import Declarations
+from coterie.client.functions.definitions import Definition, JobOptions, Timing, checked_name
+from coterie.client.functions.dispatch import CURRENT_JOB, worker_for
+from coterie.client.jobs import AsyncJob, AsyncTube
+from coterie.client.objects import Moment
+from coterie.client.rpc.responses import JobPut
+from coterie.client.sync.client import Client, Job, Worker
+from coterie.client.sync.mixins import inner_of, run_with, run_with_async
+from coterie.client.workers.worker import before_run, limit_work
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+
+class _Cluster:
+    """Creates the clients of a cluster, and has the one that puts jobs."""
+
+    def __init__(self, new_client: Callable[[], Client]):
+        self.new_client = new_client
+        self._shared: list[Client] = []
+
+    @property
+    def client(self) -> Client:
+        # If two threads get here at once, the second client is never used. It has started nothing.
+        if not self._shared:
+            self._shared.append(self.new_client())
+        return self._shared[0]
+
+
+# The newest one replaces the cluster of all apps.
+_TEST_CLUSTERS: list[_Cluster] = []
+
+
+@contextmanager
+def redirect_apps(new_client: Callable[[], Client]) -> Iterator[None]:
+    """Within the block, let all apps use the cluster of a test. That cluster closes the clients."""
+    _TEST_CLUSTERS.append(cluster := _Cluster(new_client))
+    try:
+        yield
+    finally:
+        _TEST_CLUSTERS.remove(cluster)
+
+
+class App:
+    """The functions of a program that run as jobs. It connects to the cluster only when it is used.
+
+    Args:
+        name: the default tube, and the start of the names of its schedules.
+        endpoints: as for `Client`; by default, from the environment. A pytest fixture of Coterie replaces them.
+        tls: likewise.
+        token: likewise.
+
+    Attributes:
+        name: the name of the app.
+
+    Examples:
+        >>> app = App("shop")
+        >>> @app.job
+        ... def welcome(user_id: int) -> None:
+        ...     print("welcome", user_id)
+        >>> put = welcome.put(user_id=7)
+        >>> app.worker(burst=True).run()
+        welcome 7
+    """
+
+    def __init__(
+        self,
+        name: str,
+        *,
+        endpoints: str | Iterable[str] | None = None,
+        tls: ssl.SSLContext | str | Path | None = None,
+        token: str | Path | None = None,
+    ):
+        self.name = checked_name("name", name)
+        self._own_cluster = _Cluster(partial(Client, endpoints, tls=tls, token=token))
+        self._definitions: dict[str, Definition] = {}
+
+    def __repr__(self) -> str:
+        return f"<App {self.name!r}>"
+
+    @property
+    def _cluster(self) -> _Cluster:
+        return _TEST_CLUSTERS[-1] if _TEST_CLUSTERS else self._own_cluster
+
+    @property
+    def client(self) -> Client:
+        """The client that puts the jobs. Use it for anything else too, such as locks and results, but do not close it."""
+        return self._cluster.client
+
+    @overload
+    def job(self, function: Callable[P, R], /) -> JobFunction[P, R]: ...
+    @overload
+    def job(
+        self,
+        /,
+        *,
+        name: str | None = None,
+        tube: str | None = None,
+        priority: int = 0,
+        ttr: Length = "60s",
+        keep: Length | None = None,
+        max_failures: int | None = None,
+        retry_delay: Length | None = None,
+        retry_delay_max: Length | None = None,
+        max_run_time: Length | None = None,
+        cron: str | None = None,
+        timezone: str | None = None,
+        every: Length | None = None,
+        overlap: OverlapRule | None = None,
+        jitter: Length | None = None,
+    ) -> Callable[[Callable[P, R]], JobFunction[P, R]]: ...
+    def job(
+        self,
+        function: Callable[..., Any] | None = None,
+        /,
+        *,
+        name: str | None = None,
+        tube: str | None = None,
+        priority: int = 0,
+        ttr: Length = "60s",
+        keep: Length | None = None,
+        max_failures: int | None = None,
+        retry_delay: Length | None = None,
+        retry_delay_max: Length | None = None,
+        max_run_time: Length | None = None,
+        cron: str | None = None,
+        timezone: str | None = None,
+        every: Length | None = None,
+        overlap: OverlapRule | None = None,
+        jitter: Length | None = None,
+    ) -> Any:
+        """Let a function or a coroutine function run as a job. Use it as `@app.job` or `@app.job(…)`.
+
+        Args:
+            name: the name of its jobs; by default, that of the function, without its module.
+            tube: by default, the name of the app.
+            priority: jobs with smaller numbers come first.
+            ttr: how soon a job runs again after its worker has died. The function can take longer than this.
+            keep: how long a job stays with its result after it is done; by default, as set for the tube.
+            max_failures: failed attempts after which a job is given up; by default, as set for the tube, or 25.
+            retry_delay: backoff after the first error; it doubles with each one. By default, as set for the tube, or 1 s.
+            retry_delay_max: longest backoff; by default, as set for the tube, or an hour.
+            max_run_time: an attempt that takes longer has failed. A coroutine is then cancelled. In a plain
+                function, `ensure_held()` of the current job raises; if it still runs a minute later, the worker ends.
+            cron: also run it on this schedule, such as "0 3 * * *". It must need no arguments.
+            timezone: the time zone of `cron`; by default, UTC.
+            every: an interval instead of `cron`, such as "5m".
+            overlap: what happens if a run is due while the last one is not finished: "skip" (the default),
+                "buffer" or "allow", as in `Schedule.set`.
+            jitter: each run of the schedule starts up to this much later.
+
+        Raises:
+            ValueError: an option is invalid, or another function of the app has this name.
+            TypeError: a job cannot call the function, for example because it takes `*args`.
+
+        Examples:
+            >>> app = App("shop")
+            >>> @app.job(cron="0 3 * * *", timezone="Europe/Berlin")
+            ... async def clean_up() -> None: ...
+            >>> clean_up.name, clean_up.tube
+            ('clean_up', 'shop')
+        """
+        options = JobOptions(priority, ttr, keep, max_failures, retry_delay, retry_delay_max)
+        timing = Timing(cron, timezone, every, overlap, jitter)
+
+        def define(function: Callable[P, R]) -> JobFunction[P, R]:
+            new = Definition(
+                function, name, self.name if tube is None else tube, options, timing, max_run_time
+            )
+            if (old := self._definitions.setdefault(new.name, new)) is not new:
+                raise ValueError(
+                    f'two functions have the name "{new.name}": {old.path} and {new.path}; '
+                    'give one of them another, with @app.job(name="…")'
+                )
+            return JobFunction(self, new)
+
+        return define if function is None else define(function)
+
+    def current_job(self) -> Job | AsyncJob | None:
+        """Return the job that the calling function works on; None outside of a worker.
+
+        It has `attempt`, `created_at`, `due_at` and the fencing `token`. In a coroutine function, it is an `AsyncJob`.
+
+        Examples:
+            >>> app = App("shop")
+            >>> @app.job
+            ... def report() -> None:
+            ...     job = app.current_job()
+            ...     print("direct call" if job is None else job.attempt)
+            >>> report()
+            direct call
+            >>> put = report.put()
+            >>> app.worker(burst=True).run()
+            1
+        """
+        return CURRENT_JOB.get()
+
+    def worker(
+        self, *tubes: str, concurrency: int = 1, max_jobs: int | None = None, burst: bool = False
+    ) -> Worker:
+        """Return a worker for the functions, as `coterie worker` runs it. Its `run` first creates the missing schedules.
+
+        Plain functions run in threads. All coroutines run in one event loop, which is not that of the caller.
+
+        Args:
+            tubes: by default, the tube of the app and those of all its functions.
+            concurrency: number of jobs at the same time.
+            max_jobs: `run` returns after this number of attempts.
+            burst: `run` returns when no job is ready or in progress.
+
+        Raises:
+            ValueError: the app has no function.
+            NameError, TypeError: an annotation of a function cannot be used.
+
+        Examples:
+            >>> app = App("shop")
+            >>> @app.job
+            ... async def welcome(user_id: int) -> None:
+            ...     print("welcome", user_id)
+            >>> puts = [welcome.put(7), welcome.put(8)]
+            >>> app.worker(max_jobs=1).run()
+            welcome 7
+        """
+        # Its own client, so that a coroutine in its event loop can still use the blocking `put`.
+        client = self._cluster.new_client()
+        worker = worker_for(client, self.name, self._definitions, tubes, concurrency)
+        inner = inner_of(worker)
+        before_run(inner, declarations_of(self, client).create_missing)
+        limit_work(inner, max_jobs=max_jobs, burst=burst)
+        return worker
+
+
+def declarations_of(app: App, client: Client) -> Declarations:
+    """Return the schedules of an app."""
+    schedules = {name: each.schedule for name, each in app._definitions.items() if each.schedule}
+    return Declarations(client, app.name, schedules, "coterie schedules apply")
+
+
+class JobFunction(Generic[P, R]):
+    """A function of an `App`. Call it to run it here and now, or `put` a job that runs it in a worker.
+
+    Attributes:
+        name: the name of its jobs.
+        tube: the tube of its jobs.
+
+    Examples:
+        >>> @App("shop").job
+        ... def total(prices: list[int]) -> int:
+        ...     return sum(prices)
+        >>> total([20, 22])
+        42
+    """
+
+    def __init__(self, app: App, definition: Definition):
+        update_wrapper(self, definition.function, updated=())
+        self._app, self._definition = app, definition
+        self._options = asdict(definition.options)
+        self.name, self.tube = definition.name, definition.tube
+
+    def __repr__(self) -> str:
+        return f"<JobFunction {self.name!r} of {self._app!r}>"
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Run the function, without the cluster."""
+        return cast("R", self._definition.function(*args, **kwargs))
+
+    def put(self, /, *args: P.args, **kwargs: P.kwargs) -> JobPut:
+        """Put a job that calls the function with these arguments.
+
+        Raises:
+            TypeError: the arguments do not fit the function or its annotations. No job was put.
+            DuplicateKey: the tube has a job with the `key` of `using`.
+
+        Examples:
+            >>> @App("shop").job(tube="mail")
+            ... def welcome(user_id: int) -> None: ...
+            >>> welcome.put(user_id=7)
+            JobPut(job=..., tube='mail', state='ready')
+        """
+        return run_with(self._app.client.tube(self.tube), self._putting(args, kwargs))
+
+    async def aput(self, /, *args: P.args, **kwargs: P.kwargs) -> JobPut:
+        """Do the same as `put`, without blocking the event loop. Any event loop of asyncio can call this.
+
+        Examples:
+            >>> @App("shop").job(tube="mail")
+            ... def welcome(user_id: int) -> None: ...
+            >>> await welcome.aput(user_id=7)
+            JobPut(job=..., tube='mail', state='ready')
+        """
+        return await run_with_async(self._app.client.tube(self.tube), self._putting(args, kwargs))
+
+    def using(
+        self,
+        *,
+        delay: Length | None = None,
+        at: Moment | None = None,
+        key: str | None = None,
+        replace: bool | None = None,
+        group: str | None = None,
+        priority: int | None = None,
+        ttr: Length | None = None,
+        keep: Length | None = None,
+        max_failures: int | None = None,
+        retry_delay: Length | None = None,
+        retry_delay_max: Length | None = None,
+    ) -> Self:
+        """Return a copy whose jobs have these options of `Tube.put`. None leaves an option as it is.
+
+        Examples:
+            >>> @App("shop").job(tube="mail")
+            ... def welcome(user_id: int) -> None: ...
+            >>> welcome.using(delay="1h", key="welcome/7").put(user_id=7)
+            JobPut(job=..., tube='mail', state='delayed')
+        """
+        given = {
+            "delay": delay, "at": at, "key": key, "replace": replace, "group": group, "priority": priority,
+            "ttr": ttr, "keep": keep, "max_failures": max_failures, "retry_delay": retry_delay,
+            "retry_delay_max": retry_delay_max,
+        }  # fmt: skip
+        other = copy(self)
+        other._options = self._options | {
+            name: value for name, value in given.items() if value is not None
+        }
+        return other
+
+    def _putting(
+        self, args: tuple[object, ...], kwargs: dict[str, object]
+    ) -> Callable[[AsyncTube], Coroutine[Any, Any, JobPut]]:
+        """Copy the arguments, and return a function that puts the job."""
+        body = self._definition.arguments.encode(args, kwargs)
+        return lambda tube: tube.put(body, name=self.name, **self._options)

@@ -1,0 +1,177 @@
+"""Bring the schedules that a program declares to the cluster, for an `App` and for Django.
+
+A deployment makes the cluster match the declarations. A worker only creates missing items, because its
+code may be that of an older version. For the same reason, a deployment records the removed items:
+as the ids of the tasks in a pool that has no workers.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+import msgspec
+
+from coterie.api.schema.durations import Length, ms_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import LOG
+from coterie.client.sync.client import Client
+from coterie.errors import CoterieError, Forbidden, PoolNotFound, Refused
+
+RETRY_S = 1.0
+
+
+class Item(NamedTuple):
+    """A schedule, or another kind of thing that a subclass of `Declarations` declares."""
+
+    kind: str
+    name: str
+
+    def __str__(self) -> str:
+        return f'{self.kind} "{self.name}"'
+
+
+def schedule_prefix(owner: str) -> str:
+    """Return the start of the names of an owner's schedules, by which a deployment recognizes them."""
+    return f"{owner}.schedules/"
+
+
+class Declarations:
+    """The declarations of a program.
+
+    Args:
+        owner: the start of the names of its schedules, its lock and its pool.
+        schedules: by name, each with the members of a `ScheduleSummary`.
+        command: the step of a deployment that calls `apply`, for warnings.
+
+    Attributes:
+        declared: the value of each item.
+    """
+
+    def __init__(
+        self, client: Client, owner: str, schedules: Mapping[str, Any], command: str
+    ) -> None:
+        self._client, self._prefix, self._command = client, schedule_prefix(owner), command
+        self._lock_name = f"{owner}.schedules"
+        self._removed = client.pool(f"{owner}.removed")
+        self.declared = {Item("schedule", name): value for name, value in schedules.items()}
+
+    def changes(self) -> dict[Item, str]:
+        """Return the items that differ in the cluster, each with "create", "change" or "remove"."""
+        declared, current = self.declared, self.read()
+        return {
+            item: "create" if item not in current else "change" if item in declared else "remove"
+            for item in sorted(declared | current)
+            if not _matches(declared.get(item), current.get(item))
+        }
+
+    def apply(self) -> dict[Item, str]:
+        """Make the cluster match the declarations, and return the changes. A paused schedule stays paused."""
+        with self._client.lock(self._lock_name):
+            changes = self.changes()
+            before = self._removed_items()
+            removed = (before | set(map(str, changes))) - set(map(str, self.declared))
+            if removed != before:
+                self._removed.put(sorted(removed), replace=True)
+            for item in changes:
+                self.write(item)
+            return changes
+
+    def create_missing(self) -> None:
+        """Create the items that do not exist, unless a deployment has removed them.
+
+        This waits for a cluster that cannot be reached. A refusal is only logged, because the token of a
+        worker may lack the rights.
+        """
+        while self.declared:
+            try:
+                if self.changes():
+                    self._create_missing()
+                return
+            except CoterieError as error:
+                LOG.warning("cannot create the declared schedules and limits: %s", error)
+                if isinstance(error, Refused) and not error.retryable:
+                    return
+            time.sleep(RETRY_S)
+
+    def read(self) -> dict[Item, Any]:
+        """Return the items that the cluster has."""
+        return {
+            Item("schedule", each.name.removeprefix(self._prefix)): msgspec.to_builtins(each)
+            for each in self._client.schedules(self._prefix)
+        }
+
+    def write(self, item: Item) -> None:
+        """Give an item its declared value, or remove it."""
+        name = self._prefix + item.name
+        if item in self.declared:
+            self._client.call(operations.set_schedule(name, **as_request(self.declared[item])))
+        else:
+            self._client.schedule(name).delete()
+
+    def _create_missing(self) -> None:
+        with self._client.lock(self._lock_name):
+            removed = self._removed_items()
+            for item, change in self.changes().items():
+                if change != "create" or str(item) in removed:
+                    text = "%s differs from its declaration; if this code is the newest, run %s"
+                    LOG.warning(text, item, self._command)
+                    continue
+                try:
+                    self.write(item)
+                except Forbidden as error:
+                    # A limit needs more rights than the schedules after it.
+                    LOG.warning("cannot create %s: %s", item, error)
+
+    def _removed_items(self) -> set[str]:
+        items: set[str] = set()
+        after = None
+        while True:
+            request = operations.get_pool(self._removed.name, after=after)
+            try:
+                page = request.decode(self._client.call(request))
+            except PoolNotFound:
+                return set()
+            items.update(task.id for task in page.tasks)
+            if (after := page.next) is None:
+                return items
+
+
+def apply_and_describe(declarations: Declarations, *, dry_run: bool) -> Iterator[str]:
+    """Run the step of a deployment, and yield the lines of its output."""
+    changes = declarations.changes() if dry_run else declarations.apply()
+    for item, verb in changes.items():
+        yield f"Would {verb} {item}" if dry_run else f"{verb.capitalize()}d {item}"
+    if not changes:
+        yield "No changes"
+
+
+def optional_ms(length: Length | None) -> int | None:
+    """Return a duration in milliseconds; None if it is not set."""
+    return None if length is None else ms_of(length)
+
+
+def as_request(members: dict[str, Any]) -> dict[str, Any]:
+    """Return members of a view as those of a request, which has the duration `x` for `x_ms`."""
+    request: dict[str, Any] = {}
+    for name, value in members.items():
+        if name.endswith("_ms"):
+            request[name.removesuffix("_ms")] = None if value is None else f"{value}ms"
+        else:
+            is_nested = isinstance(value, dict) and name != "body"
+            request[name] = as_request(value) if is_nested else value
+    return request
+
+
+def _matches(declared: Any, current: Any) -> bool:
+    """Return whether a view has the declared values. Its other members, such as `paused`, do not count."""
+    if isinstance(declared, dict) and isinstance(current, dict):
+        return all(
+            # Not `==`, for which 1, 1.0 and True are equal.
+            repr(value) == repr(current.get(name))
+            if name == "body"
+            else _matches(value, current.get(name))
+            for name, value in declared.items()
+        )
+    return bool(declared == current)

@@ -1,0 +1,139 @@
+"""What `@app.job` records about a function. A mistake in its options is an error at the import, not at the first put."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from typing import Any
+
+import msgspec
+
+from coterie.api import limits
+from coterie.api.cron import parse_cron
+from coterie.api.jobs import MaxFailures
+from coterie.api.schedules import EVERY_MS_MIN, JITTER_MS_MAX, YEAR_MS, OverlapRule
+from coterie.api.schema.converting import convert
+from coterie.api.schema.durations import Length, ms_of
+from coterie.api.schema.fields import Priority
+from coterie.client.functions.arguments import Arguments
+
+
+class JobOptions(msgspec.Struct, frozen=True):
+    """The arguments of `Tube.put` that all jobs of a function have."""
+
+    priority: int
+    ttr: Length
+    keep: Length | None
+    max_failures: int | None
+    retry_delay: Length | None
+    retry_delay_max: Length | None
+
+    def as_view(self) -> dict[str, Any]:
+        """Return the options as members of a `JobTemplate`, or raise `ValueError`."""
+        most_ms = limits.JOB_LENGTH_MS_MAX
+        retry = {
+            "max_failures": _checked("max_failures", self.max_failures, MaxFailures | None),
+            "delay_ms": _ms("retry_delay", self.retry_delay, 1, most_ms),
+            "delay_max_ms": _ms("retry_delay_max", self.retry_delay_max, 1, most_ms),
+        }
+        return {
+            "priority": _checked("priority", self.priority, Priority),
+            "ttr_ms": ms_of(self.ttr, "ttr", least_ms=1_000, most_ms=most_ms),
+            "keep_ms": _ms("keep", self.keep, 0, most_ms),
+            "retry": None if set(retry.values()) == {None} else retry,
+        }
+
+
+class Timing(msgspec.Struct, frozen=True):
+    """The arguments of `Schedule.set` that say when a function runs."""
+
+    cron: str | None
+    timezone: str | None
+    every: Length | None
+    overlap: OverlapRule | None
+    jitter: Length | None
+
+    def as_view(self) -> dict[str, Any] | None:
+        """Return the options as members of a `ScheduleSummary`, or None without a schedule; or raise `ValueError`."""
+        if self.cron is not None and self.every is not None:
+            raise ValueError("cron and every exclude each other; remove one")
+        if self.cron is None and self.timezone is not None:
+            raise ValueError("timezone needs cron")
+        if self.cron is None and self.every is None:
+            if self.overlap is not None or self.jitter is not None:
+                raise ValueError("overlap and jitter need cron or every")
+            return None
+        parsed = None if self.cron is None else parse_cron(self.cron, self.timezone)
+        return {
+            "cron": parsed and parsed.cron,
+            "timezone": parsed and parsed.timezone,
+            "every_ms": _ms("every", self.every, EVERY_MS_MIN, YEAR_MS),
+            "overlap": _checked("overlap", self.overlap or "skip", OverlapRule),
+            "jitter_ms": _ms("jitter", self.jitter, 0, JITTER_MS_MAX) or 0,
+        }
+
+
+class Definition:
+    """A function with its options. The arguments and the errors are those of `App.job`.
+
+    Attributes:
+        path: the module and the name of the function, for errors.
+        limit_ms: the time limit of an attempt, or None.
+        schedule: its schedule with the members of a `ScheduleSummary`, or None.
+    """
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        name: str | None,
+        tube: str,
+        options: JobOptions,
+        timing: Timing,
+        max_run_time: Length | None,
+    ):
+        if not callable(function):
+            raise TypeError(
+                f'invalid function: {function!r}; name each option, as in @app.job(tube="mail")'
+            )
+        own_name = getattr(function, "__name__", None)
+        self.function, self.options = function, options
+        self.path = f"{getattr(function, '__module__', '')}.{own_name}"
+        self.name = checked_name("name", own_name if name is None else name)
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise TypeError(
+                f"{self.name} is a generator function, which would never run; remove yield"
+            )
+        self.arguments = Arguments(self.name, function)
+        self.tube = checked_name("tube", tube)
+        self.limit_ms = (
+            None if max_run_time is None else ms_of(max_run_time, "max_run_time", least_ms=1)
+        )
+        job = {"tube": tube, "name": self.name, "body": {}, **options.as_view()}
+        self.schedule = timing.as_view()
+        if self.schedule is not None:
+            self.schedule["job"] = job
+            try:
+                self.arguments.decode(b"{}")
+            except TypeError as error:
+                raise TypeError(f"{error}; a schedule passes none, so give it a default") from None
+
+
+def checked_name(option: str, name: object) -> str:
+    """Return a name that the cluster accepts, or raise `ValueError`."""
+    most = limits.NAME_BYTES_MAX
+    if not (isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= most):
+        raise ValueError(
+            f"invalid {option}: {name!r:.100}; expected 1 to {most} bytes of printable text"
+        )
+    return name
+
+
+def _checked(option: str, value: object, kind: Any) -> object:
+    try:
+        return convert(value, kind)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"invalid {option}: {value!r}; {error}") from None
+
+
+def _ms(option: str, length: Length | None, least_ms: int, most_ms: int) -> int | None:
+    return None if length is None else ms_of(length, option, least_ms=least_ms, most_ms=most_ms)

@@ -1,0 +1,117 @@
+"""The worker of an app: an ordinary one, which selects the function for each job by its name.
+
+During a deployment, an old worker gets jobs of the new version. It releases them with a delay. That is not a
+failure, so such a job is never given up, and has all its attempts when a newer worker gets it.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+from collections.abc import Mapping, Sequence
+from contextvars import ContextVar
+
+from coterie.api.schema.durations import roughly
+from coterie.client.functions.definitions import Definition
+from coterie.client.jobs import AsyncJob
+from coterie.client.rpc.connection import LOG
+from coterie.client.sync.client import Client, Job, Worker
+from coterie.client.sync.mixins import handle_for, inner_of
+from coterie.client.workers.attempts import use_time_limits
+from coterie.client.workers.calls import Handler
+from coterie.client.workers.worker import use_handlers
+
+# The delay doubles, so that unknown jobs soon leave the workers and the rate of their tube to the others.
+UNKNOWN_DELAY_MS = 2_000
+UNKNOWN_DELAY_MS_MAX = 300_000
+# A backlog of unknown jobs must not flood the log. So within this time, it has each name once, and only some names.
+REPORT_EVERY_MS = 60_000
+REPORTED_NAMES_MAX = 20
+
+CURRENT_JOB: ContextVar[Job | AsyncJob | None] = ContextVar("job", default=None)
+
+
+def worker_for(
+    client: Client,
+    app: str,
+    definitions: Mapping[str, Definition],
+    tubes: Sequence[str],
+    concurrency: int,
+) -> Worker:
+    """Return a worker for some functions. The arguments and the errors are those of `App.worker`."""
+    if not definitions:
+        raise ValueError(f'the app "{app}" has no function; import the modules that use @app.job')
+    for each in definitions.values():
+        each.arguments.check_annotations()
+    known = sorted({app, *(each.tube for each in definitions.values())})
+    for tube in set(tubes) - set(known):
+        # Not an error: the tube may still have jobs of a function that has moved.
+        LOG.warning(
+            'no function of "%s" uses the tube "%s"; it has: %s', app, tube, ", ".join(known)
+        )
+    LOG.info(
+        "%s: taking jobs from %s for: %s",
+        app,
+        ", ".join(tubes or known),
+        ", ".join(sorted(definitions)),
+    )
+    dispatcher = _Dispatcher(client, definitions)
+    worker = client.worker(*(tubes or known), handle=_postpone, concurrency=concurrency)
+    use_handlers(inner_of(worker), dispatcher.handler_of)
+    use_time_limits(inner_of(worker), dispatcher.limit_ms_of)
+    return worker
+
+
+class _Dispatcher:
+    def __init__(self, client: Client, definitions: Mapping[str, Definition]):
+        self._client, self._definitions = client, definitions
+        self._reported: set[str] = set()
+        self._reported_since_ms = 0
+
+    def limit_ms_of(self, job: AsyncJob) -> int | None:
+        found = self._definitions.get(job.name)
+        return None if found is None else found.limit_ms
+
+    def handler_of(self, job: AsyncJob) -> Handler[AsyncJob] | None:
+        """Return a handler that calls the function of a job; None if this version cannot run the job."""
+        if (found := self._definitions.get(job.name)) is None:
+            problem = (
+                "it has no name" if job.name == str(job.id) else f'unknown function "{job.name}"'
+            )
+            self._report(job, f"{problem}; expected one whose module this worker has imported")
+            return None
+        try:
+            function, arguments = found.function, found.arguments.decode(job.raw_body)
+        except Exception as error:  # noqa: BLE001 - the classes of the arguments may raise anything
+            self._report(job, error)
+            return None
+
+        async def call_coroutine(job: AsyncJob) -> object:
+            CURRENT_JOB.set(job)
+            return await function(**arguments)
+
+        def call_in_thread(job: AsyncJob) -> object:
+            CURRENT_JOB.set(handle_for(Job, job, self._client))
+            return function(**arguments)
+
+        return call_coroutine if inspect.iscoroutinefunction(function) else call_in_thread
+
+    def _report(self, job: AsyncJob, problem: object) -> None:
+        if (now_ms := self._client.clock()) - self._reported_since_ms >= REPORT_EVERY_MS:
+            self._reported, self._reported_since_ms = set(), now_ms
+        if job.name not in self._reported and len(self._reported) < REPORTED_NAMES_MAX:
+            self._reported.add(job.name)
+            delay_ms = _delay_ms(job)
+            # At the longest delay, the job has waited for longer than most deployments take.
+            level = logging.ERROR if delay_ms == UNKNOWN_DELAY_MS_MAX else logging.WARNING
+            text = "%s waits for a worker of another version, and is tried again in %s: %s"
+            LOG.log(level, text, job, roughly(delay_ms), problem)
+
+
+def _postpone(job: Job) -> None:
+    job.release(delay=_delay_ms(job) / 1_000)
+
+
+def _delay_ms(job: Job | AsyncJob) -> int:
+    releases = min(job.attempt - job.failures - 1, 20)
+    return min(UNKNOWN_DELAY_MS << releases, UNKNOWN_DELAY_MS_MAX)

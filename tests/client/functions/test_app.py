@@ -1,0 +1,387 @@
+"""An app: its functions, its worker, and its deployments."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coterie import App, AsyncJob, Job
+from coterie.client.functions.app import declarations_of
+from coterie.errors import DuplicateKey, Timeout
+from coterie.testing import ProcessCluster, VirtualCluster
+from tests.docs.pages import ROOT
+from tests.polling import DEADLINE_S, until
+
+pytestmark = pytest.mark.usefixtures("coterie")
+
+
+def burst(app: App, *tubes: str, concurrency: int = 1) -> None:
+    app.worker(*tubes, concurrency=concurrency, burst=True).run()
+
+
+def nothing() -> None: ...
+
+
+def test_a_job_is_an_ordinary_one(coterie: VirtualCluster) -> None:
+    app, tube = App("shop"), coterie.client().tube("mail")
+
+    @app.job(tube="mail", max_failures=5, keep="1h", priority=3)
+    def welcome(user_id: int) -> str:
+        return f"welcome {user_id}"
+
+    later = welcome.using(delay="1h", key="welcome/7").using(priority=1)
+    job = tube.job(later.put(user_id=7).job)
+    assert (job.name, job.body, job.state) == ("welcome", {"user_id": 7}, "delayed")
+    assert (job.key, job.priority, job.retry and job.retry.max_failures) == ("welcome/7", 1, 5)
+    with pytest.raises(DuplicateKey):
+        later.put(user_id=7)
+    # Other clients may send JSON, or its text.
+    bodies: list[Any] = [{"user_id": 1}, '{"user_id": 2}', b'{"user_id": 3}']
+    puts = [*tube.put_many(bodies, name="welcome", keep="1h"), welcome.put(4)]
+    burst(app)
+    assert [tube.job(put.job).result for put in puts] == [f"welcome {n}" for n in (1, 2, 3, 4)]
+    assert (welcome(5), welcome.__name__, tube.show().total_jobs) == ("welcome 5", "welcome", 5)
+
+
+def test_plain_functions_and_coroutines_run_side_by_side() -> None:
+    app, seen, met = App("shop"), {}, threading.Event()
+
+    @app.job
+    def plain() -> None:
+        assert met.wait(DEADLINE_S)
+        job = app.current_job()
+        assert isinstance(job, Job)
+        seen["plain"] = job.attempt, job.token > 0, job.due_at == job.created_at
+
+    @app.job
+    async def coroutine() -> None:
+        job = app.current_job()
+        assert isinstance(job, AsyncJob)
+        await job.touch()
+        met.set()
+        await follow_up.aput("aput")
+        follow_up.put("put")
+
+    @app.job(tube="later")
+    def follow_up(way: str) -> None:
+        seen[way] = True
+
+    plain.put()
+    coroutine.put()
+    burst(app, concurrency=2)
+    assert seen == {"plain": (1, True, True), "aput": True, "put": True}
+    assert app.current_job() is None
+
+
+def test_a_function_can_end_its_job(coterie: VirtualCluster) -> None:
+    app = App("shop")
+
+    @app.job
+    def give_up() -> None:
+        app.current_job().fail(error=ValueError("no such user"))  # type: ignore[union-attr]
+
+    put = give_up.put()
+    burst(app)
+    assert app.client.tube("shop").job(put.job).state == "failed"
+
+
+@pytest.mark.coterie_nodes(1)
+def test_aput_works_in_any_event_loop_and_does_not_block_it(
+    coterie_fresh_cluster: ProcessCluster,
+) -> None:
+    job = App("shop").job(nothing)
+
+    async def put_during_a_pause() -> None:
+        for node in coterie_fresh_cluster.nodes:
+            coterie_fresh_cluster.pause(node)
+        cancelled, waiting = asyncio.create_task(job.aput()), asyncio.create_task(job.aput())
+        await asyncio.sleep(0)
+        cancelled.cancel()
+        for node in coterie_fresh_cluster.nodes:
+            coterie_fresh_cluster.resume(node)
+        assert (await waiting).state == "ready"
+        assert cancelled.cancelled()
+
+    assert asyncio.run(job.aput()).job == 1
+    asyncio.run(put_during_a_pause())
+
+
+async def test_the_fixture_replaces_the_cluster_of_an_app(coterie: VirtualCluster) -> None:
+    job = App("shop", endpoints="https://production.invalid", token="secret").job(nothing)
+    assert (await job.aput()).job == 1
+    coterie.cut()
+    with pytest.raises(Timeout):
+        await job.aput()
+
+
+def test_defining_an_app_starts_nothing() -> None:
+    code = (
+        "import coterie, threading\n"
+        "app = coterie.App('shop', tls='missing.pem')\n"
+        "app.job(every='1h')(lambda: None)()\n"
+        "assert threading.active_count() == 1"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True)
+
+
+@pytest.mark.parametrize(
+    ("options", "text"),
+    [
+        ({"name": "taken"}, 'two functions have the name "taken"'),
+        ({"name": "a\nb"}, "invalid name"),
+        ({"tube": ""}, "invalid tube"),
+        ({"max_failures": -1}, "invalid max_failures"),
+        ({"priority": "high"}, "invalid priority"),
+        ({"retry_delay": "soon"}, "retry_delay"),
+        ({"max_run_time": 0}, "max_run_time"),
+        ({"cron": "0 25 * * *"}, "invalid hour"),
+        ({"cron": "@daily", "timezone": "Berlin"}, "not a known time zone"),
+        ({"cron": "@daily", "every": "1h"}, "exclude each other"),
+        ({"every": "1h", "timezone": "UTC"}, "timezone needs cron"),
+        ({"every": "1ms"}, "every"),
+        ({"every": "1h", "overlap": "never"}, "invalid overlap"),
+        ({"jitter": "1m"}, "need cron or every"),
+    ],
+)
+def test_a_wrong_option_is_an_error_at_the_import(options: dict[str, Any], text: str) -> None:
+    app = App("shop")
+    app.job(name="taken")(nothing)
+    with pytest.raises(ValueError, match=text):
+        app.job(**options)(nothing)
+
+
+def test_a_function_that_a_job_cannot_call_is_refused() -> None:
+    app = App("shop")
+    with pytest.raises(TypeError, match=r'cannot pass "\*ids" by name'):
+        app.job(lambda *ids: None)
+    with pytest.raises(TypeError, match="generator function"):
+        app.job(lambda: (yield))
+    with pytest.raises(TypeError, match="'day'; a schedule passes none"):
+        app.job(cron="@daily")(lambda day: None)
+    with pytest.raises(TypeError, match="name each option"):
+        app.job("mail")  # type: ignore[call-overload]
+    with pytest.raises(ValueError, match="has no function"):
+        app.worker()
+
+
+@pytest.mark.long
+def test_a_type_checker_finds_wrong_arguments(tmp_path: Path) -> None:
+    lines = [
+        "import coterie",
+        "app = coterie.App('shop')",
+        "@app.job(tube='mail')",
+        "def welcome(user_id: int) -> str: return ''",
+        "@app.job",
+        "async def clean_up() -> None:",
+        "    await welcome.using(delay='1h').aput(user_id=7)",
+        "    await welcome.using(delay='1h').aput(user_id='7')  # wrong",
+        "    clean_up.put(1)  # wrong",
+        "    number: int = welcome(7)  # wrong",
+    ]
+    (tmp_path / "shop.py").write_text("\n".join(lines))
+    command = [sys.executable, "-m", "mypy", "--no-error-summary", str(tmp_path / "shop.py")]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    found = {int(line.split(":")[1]) for line in done.stdout.splitlines() if "error" in line}
+    assert found == {at for at, line in enumerate(lines, 1) if line.endswith("wrong")}
+
+
+# The end of a run.
+
+
+@pytest.mark.parametrize("limit", [{"burst": True}, {"max_jobs": 2}])
+def test_failures_count_although_the_worker_ends(limit: dict[str, Any]) -> None:
+    app = App("shop")
+
+    @app.job(max_failures=1)
+    def divide(by: int) -> float:
+        return 1 / by
+
+    divide.put(0)
+    divide.put(0)
+    app.worker(concurrency=8, **limit).run()
+    jobs = app.client.tube("shop").jobs()
+    assert [(job.state, job.failures) for job in jobs] == [("failed", 1)] * 2
+    assert "in divide" in (app.client.tube("shop").job(1).traceback or "")
+    assert "coterie/client" not in (app.client.tube("shop").job(1).traceback or "")
+
+
+def test_a_worker_reserves_no_more_than_max_jobs() -> None:
+    app = App("shop")
+    job = app.job(nothing)
+    for _ in range(5):
+        job.put()
+    app.worker(concurrency=4, max_jobs=3).run()
+    assert [each.attempts for each in app.client.tube("shop").jobs()] == [0, 0]
+
+
+def test_a_burst_runs_whole_groups_and_leaves_jobs_that_cannot_start() -> None:
+    app, done = App("shop"), []
+    app.client.tube("shop").configure(group_limit=1, rate=100, per="1h")
+    app.client.tube("paused").pause("1h")
+
+    @app.job(max_failures=1)
+    def book(number: int) -> None:
+        done.append(10 // number)
+
+    for group, number in [("ann", 10), ("ann", 5), ("ann", 2), ("bob", 0), ("bob", 1)]:
+        book.using(group=group).put(number)
+    book.using(delay="1m").put(1)
+    app.job(tube="paused")(nothing).put()
+    burst(app, concurrency=4)
+    assert done == [1, 2, 5]
+
+
+async def test_a_burst_waits_for_the_rate(coterie: VirtualCluster) -> None:
+    app = App("shop")
+    tube, job = app.client.tube("shop"), app.job(nothing)
+    tube.configure(rate=1, per="1m")
+    job.put()
+    job.put()
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(burst, app)
+        await until(lambda: tube.show().deletes)
+        # A burst that does not wait has ended when a later one has.
+        await asyncio.to_thread(burst, app, "other")
+        coterie.advance("61s")
+        await until(running.done)
+    assert tube.show().deletes == 2
+
+
+def test_a_coroutine_is_cancelled_at_its_time_limit() -> None:
+    app = App("shop")
+
+    @app.job(max_run_time="1ms")
+    async def hang() -> None:
+        await asyncio.Future()
+
+    put = hang.put()
+    burst(app)
+    error = app.client.tube("shop").job(put.job).last_error
+    assert error is not None and error.type == "TimeoutError"
+
+
+# Deployments.
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "text"),
+    [
+        ("refund", {"order": 1}, 'unknown function "refund"'),
+        (None, {"order": 1}, "it has no name"),
+        ("ship", {"order": 1, "express": True}, "unexpected keyword argument 'express'"),
+        ("ship", {"order": "A-1"}, 'invalid argument "order"'),
+        ("ship", {}, "missing a required argument"),
+        ("ship", [1], "expected a JSON object"),
+    ],
+)
+def test_a_job_of_another_version_waits_and_is_reported(
+    coterie: VirtualCluster, caplog: pytest.LogCaptureFixture, name: str, body: Any, text: str
+) -> None:
+    old, tube = App("shop"), coterie.client().tube("shop")
+
+    @old.job
+    def ship(order: int) -> None: ...
+
+    put = tube.put(body, name=name, max_failures=1)
+    delays_s = []
+    for _ in range(10):
+        burst(old)
+        delays_s.append(tube.job(put.job).time_left_ms // 1_000)
+        coterie.advance(delays_s[-1])
+    assert delays_s == [2, 4, 8, 16, 32, 64, 128, 256, 300, 300]
+    assert (tube.job(put.job).state, tube.job(put.job).failures) == ("ready", 0)
+    levels = [each.levelno for each in caplog.records if text in each.getMessage()]
+    assert levels == [logging.WARNING] * 8 + [logging.ERROR] * 2
+
+
+def test_a_newer_worker_runs_the_jobs_that_have_waited(
+    coterie: VirtualCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    old, new, done = App("shop"), App("shop"), []
+    old.job(nothing)
+
+    @new.job(max_failures=1)
+    def refund(order: int) -> None:
+        done.append(order)
+
+    for order in range(30):
+        refund.put(order)
+    burst(old)
+    assert caplog.text.count("waits for a worker of another version") == 1
+    coterie.advance("2s")
+    burst(new)
+    assert done == [*range(30)]
+
+
+def version(**schedules: dict[str, Any]) -> App:
+    app = App("shop")
+    for name, options in schedules.items():
+        app.job(name=name, **options)(nothing)
+    return app
+
+
+def apply(app: App) -> dict[str, str]:
+    changes = declarations_of(app, app.client).apply()
+    return {item.name: verb for item, verb in changes.items()}
+
+
+def test_a_schedule_runs_its_function(coterie: VirtualCluster) -> None:
+    app, runs = App("shop"), []
+
+    @app.job(cron="0 3 * * *", timezone="Europe/Berlin", tube="night")
+    async def clean_up(days: int = 30) -> None:
+        runs.append((days, app.current_job().due_at))  # type: ignore[union-attr]
+
+    midnight = coterie.wall
+    burst(app)
+    assert [each.name for each in app.client.schedules()] == ["shop.schedules/clean_up"]
+    coterie.advance("150m")
+    burst(app)
+    assert runs == [(30, midnight + timedelta(hours=2))]
+
+
+def test_an_old_worker_reverts_nothing(caplog: pytest.LogCaptureFixture) -> None:
+    old = version(report={"cron": "@daily"}, obsolete={"every": "1h"})
+    new = version(report={"every": "2h"}, added={"cron": "@hourly"})
+    old.client.schedule("shop/by hand").set(every="1h", tube="shop")
+    burst(old)
+    assert apply(old) == {}
+    burst(new)
+    assert 'schedule "report" differs' in caplog.text
+    assert "coterie schedules apply" in caplog.text
+    assert apply(new) == {"report": "change", "obsolete": "remove"}
+    burst(old)
+    assert apply(new) == {}
+    names = [each.name for each in new.client.schedules()]
+    assert names == ["shop.schedules/added", "shop.schedules/report", "shop/by hand"]
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"timezone": "Asia/Tokyo"},
+        {"overlap": "allow"},
+        {"jitter": "1m"},
+        {"tube": "night"},
+        {"priority": 1},
+        {"ttr": "5m"},
+        {"keep": "1h"},
+        {"keep": 0},
+        {"max_failures": 0},
+        {"retry_delay": "1m", "retry_delay_max": "2h"},
+    ],
+)
+def test_each_option_reaches_the_schedule_and_can_be_removed(options: dict[str, Any]) -> None:
+    plain, other = version(report={"cron": "@daily"}), version(report={"cron": "@daily", **options})
+    assert apply(plain) == {"report": "create"}
+    for app in (other, plain):
+        assert (apply(app), apply(app)) == ({"report": "change"}, {})
