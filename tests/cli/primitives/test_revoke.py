@@ -18,9 +18,13 @@ from coterie.api.sessions import id_of
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.requests import Request, Response
 from coterie.errors import NoLeader
+from coterie.gateway.credentials.principals import Principals, root_token
 from tests.cli.machine import Shell, serving
-from tests.cli.running import clean_environ, coterie, line_of, rest_of
+from tests.cli.running import clean_environ, coterie, finish, line_of, rest_of
+from tests.gateway.conftest import MakeApi, make_api
 from tests.polling import until
+
+__all__ = ["make_api"]
 
 ACQUIRE = {
     "locks revoke": "locks acquire x",
@@ -85,6 +89,25 @@ def test_revoke_waits_until_the_grant_has_ended(skipping: Shell, revoke: str) ->
     assert shell.line(f"coterie {revoke} x --wait 1s").code == 1
     assert shell.line(f"coterie {revoke} x").out == "yes\t0\t1\n"
     assert shell.line("coterie sessions show $COTERIE_SESSION").code == 3
+
+
+@pytest.mark.parametrize("revoke", [*(f"{each} x" for each in ACQUIRE), "sessions revoke $ISSUER"])
+def test_a_revocation_that_waits_names_force_and_its_risk(shell: Shell, revoke: str) -> None:
+    for acquire in ACQUIRE.values():
+        shell.line(f"coterie {acquire}")
+    assert re.search("--force.*two holders", shell.line(f"coterie {revoke} --wait 0").err)
+    assert "--force" not in shell.line(f"coterie {revoke} --force").err
+
+
+async def test_revoke_all_names_force_and_its_risk(make_api: MakeApi) -> None:
+    api = await make_api(principals=Principals([b"secret"], is_on=True))
+    environ = clean_environ(
+        COTERIE_ENDPOINTS=f"{api.host}:{api.port}", COTERIE_ACCESS_TOKEN=root_token(b"secret")
+    )
+    await finish("sessions", "open", environ=environ)
+    revoke = ("sessions", "revoke-all", "--principal", "root")
+    assert re.search("--force.*two holders", (await finish(*revoke, environ=environ))[2])
+    assert (await finish(*revoke, "--force", environ=environ))[2] == ""
 
 
 @pytest.mark.parametrize("revoke", [*ACQUIRE, "lock revoke", "semaphore revoke"])

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
 
 LISTED_MAX = 10
+FORCE_HINT = "If the holder is dead, add --force to end the wait. If it still runs, --force causes two holders at a time."
 
 
 def revoke_verb(kind: str, *parameters: CliParameter, **more: Any) -> Verb:
@@ -65,6 +66,7 @@ def _revoke(kind: str, client: BlockingClient, request: Request) -> FieldValues:
         echo_err(f"  session {id_with_name(client, holder['session'])} {what}")
     if len(holders) > LISTED_MAX:
         echo_err(f"  … and {len(holders) - LISTED_MAX} more")
+    echo_err(FORCE_HINT)
     # With the same key, the cluster reports on the same grants.
     rest = request.with_wait(MS_MAX if until_ms is None else max(0, until_ms - now_ms()))
     try:

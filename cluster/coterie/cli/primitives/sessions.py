@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from coterie.api.sessions import OPERATIONS
-from coterie.cli.primitives.revoking import revoke_verb
+from coterie.cli.primitives.revoking import FORCE_HINT, revoke_verb
 from coterie.cli.support.derived import derived
 from coterie.cli.support.options import echo_err
 from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb, option, part
@@ -39,9 +39,12 @@ def _with_revoked(page: dict[str, Any]) -> list[dict[str, Any]]:
 def _revoke_all(client: BlockingClient, request: Request) -> dict[str, Any]:
     """Revoke the sessions of a principal; warn if it has none, because its name may be misspelled."""
     revoked = client.call(request).body
+    command = click.get_current_context().command_path
     if not revoked["sessions"]:
-        command = click.get_current_context().command_path
         echo_err(f'{command}: nothing was revoked: "{revoked["principal"]}" has no sessions')
+    elif not (request.body or {}).get("force"):
+        echo_err(f"{command}: revoked; each session ends when it is closed, or after its TTL")
+        echo_err(FORCE_HINT)
     return revoked
 
 
