@@ -203,7 +203,7 @@ async def test_revoke_shows_what_it_waits_for(shop: Shop, page: Page) -> None:
     await main.get_by_role("button", name="Revoke session").click()
     await expect(dialog).to_contain_text("semaphore database 3 units")
     await page.keyboard.press("Escape")
-    await _act(main, "Revoke session", waiting)
+    await _act(main, "Revoke session", f"{waiting} If it is dead, revoke again with Force.")
     await expect(main.get_by_role("row", name=f"session {holder}")).to_be_visible()
     await api.close_session(holder)
     await visit(page, "locks", "Locks")
@@ -486,6 +486,20 @@ async def test_purge_and_retry_change_only_the_listed_jobs(api: Api, page: Page)
     await expect(dialog).to_be_visible()
     await page.evaluate("location.hash = '#/tube?name=shop&search=119'")
     await expect(dialog).to_be_hidden()
+
+
+async def test_bytes_that_are_utf_8_are_shown_as_text(api: Api, page: Page) -> None:
+    main = page.get_by_role("main")
+    for body in ('{"job":"Grüße"}\x1b\u202e'.encode(), b"\xff"):
+        api.node.carry_out(PutJob("php", body))
+    text = r'{"job":"Grüße"}\u001b\u202e'
+    await page.goto(f"{_url(api)}#/tube?name=php")
+    await expect(_row(page, "#2")).to_contain_text('{"base64":"/w=="}')
+    await page.get_by_label("Search").fill("grüße")
+    await expect(page.locator("td:first-child")).to_have_text(["#1"])
+    await expect(_row(page, "#1")).to_contain_text(text)
+    await main.get_by_role("link", name="#1").click()
+    await expect(main.locator("pre")).to_have_text(text)
 
 
 async def test_ids_suspects_and_blocked_jobs_on_a_phone(api: Api, page: Page) -> None:

@@ -4,6 +4,9 @@ export const NONE = "–";
 
 const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });
 const DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const UTF_8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+/** Characters that are invisible or reorder the text, except tabs and line breaks. */
+const CONTROLS = /(?![\t\n]|\r\n)[\p{Control}\p{Bidi_Control}]/gu;
 
 /** @param {number} value */
 export const number = (value) => value.toLocaleString("en");
@@ -60,12 +63,28 @@ export function bytes(value) {
 export const percent = (share) => `${Math.round(share * 100)}%`;
 
 /**
- * Return text as it is, and other values as JSON.
+ * Return text and valid UTF-8 as text, and other values as JSON. Control characters are escaped.
  * @param {unknown} value
  * @param {number} [indent]
  */
-export const payload = (value, indent) =>
-  typeof value === "string" ? value : JSON.stringify(value, null, indent);
+export function payload(value, indent) {
+  const text = typeof value === "string" ? value : (decoded(value) ?? JSON.stringify(value, null, indent));
+  return text.replace(CONTROLS, (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`);
+}
+
+/**
+ * Return the text in `{"base64": "…"}`, or null if the value is anything else or not UTF-8.
+ * @param {unknown} value
+ */
+function decoded(value) {
+  const { base64, ...others } = Object(value);
+  if (typeof base64 !== "string" || Object.keys(others).length) return null;
+  try {
+    return UTF_8.decode(Uint8Array.from(atob(base64), (byte) => byte.charCodeAt(0)));
+  } catch {
+    return null;
+  }
+}
 
 /**
  * @param {string} text

@@ -122,3 +122,16 @@ def test_a_retry_names_the_job_that_has_the_key_of_a_failed_one(shell: Shell) ->
     assert "job 5 stays failed, because job 6 has its key" in ran.err
     assert "Skipped" not in ran.err
     assert "failed, blocked by 6" in shell.line("coterie jobs list orders -o table").out
+
+
+def test_bytes_that_are_utf_8_are_text_for_people(shell: Shell) -> None:
+    """All bodies from clients of beanstalkd are bytes. Scripts still get their exact form."""
+    with Client(shell.endpoint) as client:
+        client.tube("php").put('{"job":"Grüße"}\x1b[2J\u202e\n'.encode())
+        client.tube("php").put(b"\xff")
+    text = r'{"job":"Grüße"}\x1b[2J\u202e\n'
+    assert text in shell.line("coterie jobs list php --search grüße -o table").out
+    assert text in shell.line("coterie jobs show 5 -o table").out
+    assert "base64:/w==" in shell.line("coterie jobs show 6 -o table").out
+    assert '"base64": "eyJq' in shell.line("coterie jobs show 5 -o json").out
+    assert "\tbase64:eyJq" in shell.line("coterie jobs reserve php").out

@@ -17,3 +17,8 @@ def test_points_in_time_are_not_durations() -> None:
         assert rendering.cell_of(name, 60_000) == "1970-01-01 00:01:00Z"
     for name in ("since_ms_ago", "expires_in_ms"):
         assert rendering.cell_of(name, 5_000) == "5s"
+
+
+def test_json_may_look_like_bytes() -> None:
+    for value in (7, None, "a b", "ü"):
+        assert rendering.cell_of("body.file", {"base64": value}) == f"base64:{value}"

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import base64
 import os
 import re
 import shutil
 import sys
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import zip_longest
 from typing import Any
@@ -170,11 +172,15 @@ def heading_of(column: str) -> str:
 
 
 def cell_of(column: str, value: object, width: int = CELL_WIDTH_MAX) -> str:
-    """Return a field as text for people: `29m` instead of milliseconds."""
+    """Return a field as text for people: `29m` instead of milliseconds, and UTF-8 instead of base64."""
     if isinstance(value, int) and _without_unit(column) != column:
         if TIMESTAMP_FIELDS.fullmatch(column.rpartition(".")[2]):
             return f"{datetime.fromtimestamp(value // 1_000, UTC):%Y-%m-%d %H:%M:%SZ}"
         return roughly(value)
+    if isinstance(value, Mapping) and value.keys() == {"base64"}:
+        # Within a user's JSON, this member can have any value.
+        with suppress(ValueError, TypeError):
+            value = base64.b64decode(value["base64"], validate=True).decode()
     return cell(value, width)
 
 
