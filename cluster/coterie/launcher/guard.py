@@ -6,9 +6,12 @@ its parent is killed or stopped. It imports only the standard library, so that i
 On Linux, it adopts processes whose parent has ended, so that none can escape by leaving the process
 group. On other systems, it finds only those whose parent is running or that stayed in the group.
 
+The guard can also copy the command's standard error, and keep its end. The parent cannot do that: if it
+were killed, the command would get SIGPIPE during its clean-up.
+
 FD is a socket to the parent. Messages are JSON objects, one per line. The parent sends
 
-    {"run": ["make", "deploy"], "environ": {…}, "group": 0, "until": [TERM_AT, KILL_AT]}
+    {"run": ["make", "deploy"], "environ": {…}, "group": 0, "keep_stderr": false, "until": [TERM_AT, KILL_AT]}
     {"until": [TERM_AT, KILL_AT]}       when to send SIGTERM and SIGKILL, in ms of CLOCK
     {"signal": 10}                      forward a signal to the command and its processes
 
@@ -19,6 +22,7 @@ and the guard responds
     {"ended": 0, "processes": ["gunicorn"]}     return code, and processes that are still running
     {"sent": 15, "processes": ["make", "cc"]}   a deadline passed: signal and receivers
     {"denied": ["sudo"]}                        no permission to signal these processes
+    {"stderr": "disk full"}                     with keep_stderr: its end, after all processes have ended
 
 and closes its side of the socket when all processes have ended. It exits when the parent has closed
 the other side: with 1 if it has received a terminating signal since the command started, otherwise with 0.
@@ -35,6 +39,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -45,6 +50,14 @@ from typing import Any, NamedTuple
 CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 # Timers do not include that time, so the clock has to be checked regularly.
 CHECK_EVERY_S = 0.2
+
+STDERR = 2
+# As JSON, a byte can take six, and the parent reads lines of up to 64 KiB.
+TAIL_BYTES = 8 << 10
+# The largest pipe of Linux, so that one read empties it.
+PIPE_BYTES_MAX = 1 << 20
+# How long the last output of a stopped command waits for a slow reader.
+FLUSH_MS = 1_000
 
 TERMINATING_SIGNALS = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM)
 PR_SET_PDEATHSIG = 1
@@ -60,6 +73,7 @@ class CommandGuard:
         self._unread = b""
         self._session = os.getsid(0)
         self._command: subprocess.Popen[bytes] | None = None
+        self._stderr: StderrCopier | None = None
         self._is_group_leader = False
         self._has_ended = False
         self._term_at = self._kill_at = sys.maxsize
@@ -82,12 +96,20 @@ class CommandGuard:
                 self._receive()
             if self._command is not None:
                 self._check(self._command)
+        if self._stderr is not None:
+            self._send(stderr=self._stderr.finish(self._is_overdue))
         # Closing a socket with unread data would discard our last messages.
         with contextlib.suppress(OSError):
             self._parent.shutdown(socket.SHUT_WR)
             while self._parent.recv(65_536):
                 pass
         return 0 if self._received_signals.isdisjoint(TERMINATING_SIGNALS) else 1
+
+    def _is_overdue(self) -> bool:
+        """Return whether the command would have been stopped by now."""
+        if not self._is_parent_gone and select.select([self._parent], [], [], 0)[0]:
+            self._receive()
+        return _now_ms() >= min(self._term_at, self._kill_at)
 
     def _pause_s(self, now_ms: int) -> float:
         """Return the time until the next check. A deadline must not wait for a regular one."""
@@ -114,17 +136,21 @@ class CommandGuard:
     def _handle(self, message: dict[str, Any]) -> None:
         if "until" in message:
             term_at, kill_at = message["until"]
-            if self._has_ended:
+            if self._has_ended and not self._is_finished:
                 # The lock is being released: its deadlines must not be extended any more.
                 term_at, kill_at = min(term_at, self._term_at), min(kill_at, self._kill_at)
             self._term_at, self._kill_at = term_at, kill_at
         if "run" in message:
-            self._start(message["run"], message["environ"], message["group"])
+            self._start(
+                message["run"], message["environ"], message["group"], message["keep_stderr"]
+            )
         if "signal" in message:
             self._is_ending |= message["signal"] in TERMINATING_SIGNALS
             self._signal(message["signal"])
 
-    def _start(self, words: list[str], environ: dict[str, str], group: int) -> None:
+    def _start(
+        self, words: list[str], environ: dict[str, str], group: int, keep_stderr: bool
+    ) -> None:
         self._is_group_leader = group == 0
         self._received_signals.clear()
         die_with_guard = dies_with_parent()
@@ -134,14 +160,16 @@ class CommandGuard:
             # Sent by the child, because the guard may be killed as soon as the command runs.
             self._send(started=os.getpid())
 
+        reading, writing = os.pipe() if keep_stderr else (None, None)
         try:
             self._command = subprocess.Popen(  # noqa: S603 - the user's own command
                 words,
                 env=environ,
+                stderr=writing,
                 # The command inherits descriptors that a shell has opened for it.
                 close_fds=False,
                 process_group=group,
-                preexec_fn=prepare,  # noqa: PLW1509 - there are no threads
+                preexec_fn=prepare,  # noqa: PLW1509 - there are no threads yet
             )
         except OSError as error:
             self._send(failed=error.errno)
@@ -150,6 +178,10 @@ class CommandGuard:
             # So that Ctrl-Z does not stop this process. Also, the kernel ignores Ctrl-Z if no shell
             # could continue the job, but only if the job has no parent in the same session.
             os.setsid()
+            if reading is not None and writing is not None:
+                os.close(writing)
+                self._stderr = StderrCopier(reading)
+                self._stderr.start()
 
     def _check(self, command: subprocess.Popen[bytes]) -> None:
         """Collect ended processes, and enforce the deadlines."""
@@ -243,6 +275,84 @@ class CommandGuard:
             self._parent.sendall(json.dumps(event).encode() + b"\n")
 
 
+class StderrCopier:
+    """Copies a pipe to standard error, and keeps the end of the data.
+
+    A slow reader blocks the copy, and so the command. It must not delay a deadline, so the copy has a thread.
+    """
+
+    def __init__(self, pipe: int):
+        self._pipe = pipe
+        self._tail = b""
+        self._has_writers = True
+        self._finishing, self._request_finish = os.pipe()
+        os.set_blocking(pipe, False)
+        self._thread = threading.Thread(target=self.copy, daemon=True)
+
+    def start(self) -> None:
+        """Copy in the background."""
+        self._thread.start()
+
+    def copy(self) -> None:
+        """Copy until all writers have closed the pipe, or `finish` is called."""
+        while self._has_writers:
+            ready, _, _ = select.select([self._pipe, self._finishing], [], [])
+            _write_stderr(self._read())
+            if self._finishing in ready:
+                # Only a read of the empty pipe shows whether it has writers.
+                _write_stderr(self._read())
+                return
+
+    def finish(self, is_overdue: Callable[[], bool]) -> str:
+        """Copy the data that is in the pipe now, and return the end of all data.
+
+        Args:
+            is_overdue: returns whether to stop waiting for a slow reader, and drop the rest.
+        """
+        os.close(self._request_finish)
+        earliest_ms = _now_ms() + FLUSH_MS
+        while self._thread.is_alive():
+            if is_overdue() and _now_ms() >= earliest_ms:
+                self._read()
+                self._read()
+                break
+            self._thread.join(CHECK_EVERY_S)
+        if self._has_writers:
+            # A daemon has the pipe, and would get SIGPIPE without a reader. So another process continues the copy.
+            with contextlib.suppress(OSError):
+                self._successor = subprocess.Popen(  # noqa: S603 - this program
+                    (sys.executable, "-S", "-P", __file__, "copy"),
+                    stdin=self._pipe,
+                    stdout=subprocess.DEVNULL,
+                )
+        return self._tail.decode(errors="replace")
+
+    def _read(self) -> bytes:
+        try:
+            data = os.read(self._pipe, PIPE_BYTES_MAX)
+        except BlockingIOError:
+            return b""
+        self._has_writers = bool(data)
+        self._tail = (self._tail + data)[-TAIL_BYTES:]
+        return data
+
+
+def _write_stderr(data: bytes) -> None:
+    """Write to standard error; drop the data if that is closed."""
+    at = 0
+    while at < len(data):
+        # A pipe does not mix such a piece with the lines of other commands.
+        limit = at + select.PIPE_BUF
+        end = limit if limit >= len(data) else data.rfind(b"\n", at, limit) + 1 or limit
+        try:
+            at += os.write(STDERR, data[at:end])
+        except BlockingIOError:
+            # Another process shares the descriptor, and has made it non-blocking.
+            select.select([], [STDERR], [])
+        except OSError:
+            return
+
+
 class Process(NamedTuple):
     """One process of this machine."""
 
@@ -323,7 +433,13 @@ def _handle_signals(on_signal: Callable[[int], None]) -> int:
 
 
 def main() -> None:
-    """Run the guard; the first argument is the descriptor of the parent's socket."""
+    """Run the guard; the first argument is the descriptor of the parent's socket.
+
+    With the argument "copy", only copy standard input to standard error.
+    """
+    if sys.argv[1] == "copy":
+        StderrCopier(sys.stdin.fileno()).copy()
+        return
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)
     with socket.socket(fileno=int(sys.argv[1])) as parent:

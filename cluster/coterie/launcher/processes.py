@@ -39,14 +39,18 @@ class Guarded:
     Args:
         stdin: standard input of a background command. None: the command inherits ours, and in a
             terminal it belongs to our process group.
+        keep_stderr: the command's standard error is a pipe, which the guard copies to ours.
 
     Attributes:
         was_interrupted: the guard got a terminating signal; set at the end of the `with` block. Then the
             command has probably got it too, because systemd sends it to all processes of a service.
         stopped_processes: the names of the processes that were stopped at a deadline, for messages.
+        stderr: with `keep_stderr`, the end of the command's standard error; set at the end of `run`.
     """
 
-    def __init__(self, stdin: IO[bytes] | None = None) -> None:
+    def __init__(self, stdin: IO[bytes] | None = None, *, keep_stderr: bool = False) -> None:
+        self.stderr = ""
+        self._keep_stderr = keep_stderr
         self.was_interrupted = False
         self.stopped_processes = ""
         self._is_background = stdin is not None
@@ -109,7 +113,13 @@ class Guarded:
         reader, self._writer = await asyncio.open_unix_connection(sock=self._socket)
         group = os.getpgrp() if self._is_in_our_group else 0
         self._deadlines, self._sent_deadlines = deadlines, deadlines()
-        self._send(run=words, environ=dict(environ), group=group, until=self._sent_deadlines)
+        self._send(
+            run=words,
+            environ=dict(environ),
+            group=group,
+            keep_stderr=self._keep_stderr,
+            until=self._sent_deadlines,
+        )
         returncode = report = None
         is_stopped = False
         try:
@@ -130,6 +140,8 @@ class Guarded:
                         log(f"sent {signal.Signals(number).name} to {_listed(names)}")
                     case {"denied": names}:
                         log(f"no permission to stop {_listed(names)}; waiting until it ends")
+                    case {"stderr": text}:
+                        self.stderr = text
             if returncode == 0 and not is_stopped:
                 await asyncio.sleep(linger_s())
         except asyncio.CancelledError:

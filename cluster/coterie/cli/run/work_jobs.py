@@ -8,8 +8,10 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 import shutil
 import signal
+import sys
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from datetime import datetime
@@ -17,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 import click
 
+from coterie.api.limits import TRACEBACK_LENGTH_MAX
 from coterie.cli.primitives.jobs import TUBES
 from coterie.cli.support import exits
 from coterie.cli.support.completion import completer
@@ -32,6 +35,7 @@ from coterie.cli.support.options import (
     setting,
     stacked,
 )
+from coterie.cli.support.rendering import cell
 from coterie.client.rpc import operations
 from coterie.errors import CoterieError
 
@@ -39,6 +43,7 @@ if TYPE_CHECKING:
     from coterie.client.aio import AsyncClient
     from coterie.client.jobs import AsyncJob
     from coterie.client.leases.held import Attempt
+    from coterie.client.rpc.payloads import CommandFailed
     from coterie.client.workers.runner import AsyncRunner
     from coterie.client.workers.worker import AsyncWorker
 
@@ -47,8 +52,18 @@ if TYPE_CHECKING:
 REPORT_AFTER_MS = 2_000
 # A signal for all processes reaches them one after the other, within this time.
 SIGNAL_SPREAD_MS = 1_000
+# How long the worker waits for the reader of its log before it exits.
+LOG_DRAIN_S = 2.0
+# Characters of standard error in the message of a failure: its last line, and for a task, its end.
+LAST_LINE_LENGTH_MAX = 200
+TASK_OUTPUT_LENGTH_MAX = 600
+# The sequences that set colours and move the cursor.
+_ANSI_SEQUENCE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 
-STOPPING_HELP = """
+COMMAND_HELP = """
+The command's standard error is passed on through a pipe. After a failure, the cluster stores its end
+with the error. With --no-store-stderr, the command writes to the worker's standard error directly.
+
 On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue for --grace. Then, or
 on a second signal, they are stopped, and only then do other workers get their work. A command gets
 SIGTERM, and SIGKILL after --kill-after, or earlier if another worker could get its work. Under systemd,
@@ -74,13 +89,9 @@ put, and for when, such as 2026-03-01T08:00:00.000Z. The reservation is renewed 
 command and its process group are stopped before another worker can get the job, even if coterie itself
 was killed. Delivery is at least once: send the fencing token with each write. For the
 backoff and the limit of failures, see coterie jobs set.
-{STOPPING_HELP}
+{COMMAND_HELP}
 Exit codes: see coterie --help
 """
-
-
-class CommandFailed(Exception):
-    """The exit code of a command was not 0, or its processes had to be stopped."""
 
 
 # The options that `jobs work` and `tasks work` share.
@@ -106,6 +117,11 @@ working_options = stacked(
     ),
     setting(
         "--kill-after kill_ms", Duration(), "3s", "Time between SIGTERM and SIGKILL for a command."
+    ),
+    click.option(
+        "--no-store-stderr",
+        is_flag=True,
+        help="Do not store the standard error of a failed command. Use this if it can contain secrets.",
     ),
     click.option("--count", type=click.IntRange(1), help="Exit after this number of commands."),
     click.option(
@@ -158,6 +174,7 @@ def work(
     run_ms: int | None,
     grace_ms: int,
     kill_ms: int,
+    no_store_stderr: bool,
     count: int | None,
     timeout_ms: int | None,
     endpoints: tuple[str, ...],
@@ -174,6 +191,7 @@ def work(
     from coterie.client.workers.service import drain, wait_for_functions
     from coterie.client.workers.signals import is_repeated, on_signals
     from coterie.client.workers.supervisor import BLOCKED_S
+    from coterie.telemetry.log_queue import LogQueue
 
     if run_ms is not None and kill_ms >= BLOCKED_S * 1_000:
         raise click.UsageError(
@@ -182,7 +200,13 @@ def work(
         )
     if shutil.which(command[0]) is None:
         exit_with(exits.USAGE, f"{name}: {command[0]}: command not found")
-    handler = logging.StreamHandler()
+    if sys.stderr is None:
+        # Otherwise, the next file or socket would get the number 2, and all output for standard error.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
+        os.set_inheritable(2, True)
+    # A slow reader of the log must not stop the renewals.
+    log = LogQueue(2, lambda count: f"{name}: {count} log lines were dropped\n")
+    handler = logging.StreamHandler(log)
     handler.setFormatter(_OneLineFormatter())
     logging.getLogger("coterie").addHandler(handler)
 
@@ -196,7 +220,9 @@ def work(
                 if timeout_ms is not None:
                     raise
                 echo_err(f"{name}: waiting for the cluster: {exits.message_of(error)}")
-            commands = CommandRunner(command, child_environ(os.environ, endpoints), count, kill_ms)
+            commands = CommandRunner(
+                command, child_environ(os.environ, endpoints), count, kill_ms, not no_store_stderr
+            )
             worker = make_worker(
                 client,
                 commands,
@@ -220,7 +246,10 @@ def work(
                     await wait_for_functions(worker)
 
     with exits.on_error(name):
-        asyncio.run(run())
+        try:
+            asyncio.run(run())
+        finally:
+            log.drain(LOG_DRAIN_S)
     exit_with(exits.INTERRUPTED if is_repeated() else exits.DONE)
 
 
@@ -244,6 +273,7 @@ class CommandRunner:
         words: the command and its arguments.
         count: maximum number of runs; None: unlimited.
         kill_ms: time between SIGTERM and SIGKILL if a run is cancelled.
+        store_stderr: a failure includes the end of the command's standard error.
 
     Attributes:
         on_last: called when the last of these runs starts.
@@ -251,8 +281,14 @@ class CommandRunner:
     """
 
     def __init__(
-        self, words: Sequence[str], environ: dict[str, str], count: int | None, kill_ms: int
+        self,
+        words: Sequence[str],
+        environ: dict[str, str],
+        count: int | None,
+        kill_ms: int,
+        store_stderr: bool,
     ):
+        self._store_stderr = store_stderr
         self._kill_ms = kill_ms
         self._words = words
         self._environ = environ
@@ -277,7 +313,7 @@ class CommandRunner:
 
         Raises:
             CommandFailed: the exit code was not 0, or the command or its background processes were stopped.
-            CancelledError: an interruption has stopped the command.
+            CancelledError: an interruption other than the time limit has stopped the command.
         """
         import asyncio
 
@@ -293,6 +329,9 @@ class CommandRunner:
                 return held.lease.grace_at_ms, lost_at_ms
             return 0, min(kill_at_ms, lost_at_ms)
 
+        def failure(message: str) -> CommandFailed:
+            return _failure(message, guarded.stderr, has_traceback=held.kind == "job")
+
         if self._left is not None:
             self._left -= 1
             if self._left == 0:
@@ -300,7 +339,7 @@ class CommandRunner:
         with tempfile.TemporaryFile() as stdin:
             stdin.write(_input_of(data))
             stdin.seek(0)
-            with processes.Guarded(stdin) as guarded:
+            with processes.Guarded(stdin, keep_stderr=self._store_stderr) as guarded:
                 running = asyncio.create_task(
                     guarded.run(
                         self._words,
@@ -319,18 +358,21 @@ class CommandRunner:
                     # A later loss cancels nothing, but the guard gets it from `deadlines`.
                     returncode = await running
                 except processes.Stopped:
+                    interruption = hold_of(held).interruption
+                    if interruption and interruption.reason == "limit":
+                        raise failure("the command was stopped") from None
                     if kill_at_ms is not None:
                         raise asyncio.CancelledError from None
-                    raise CommandFailed(
+                    raise failure(
                         f"the command was stopped, because {held} was not renewed in time"
                     ) from None
         if returncode != 0:
-            raise CommandFailed(f"the command {processes.ending_of(returncode)}")
+            raise failure(f"the command {processes.ending_of(returncode)}")
         if guarded.was_interrupted:
             # Many programs exit with 0 after a signal, although their work is not complete.
             await held.release()
         elif guarded.stopped_processes:
-            error = CommandFailed(
+            error = failure(
                 "the command left background processes, which were stopped: "
                 f'{guarded.stopped_processes}; end the script with "wait"'
             )
@@ -341,6 +383,27 @@ class CommandRunner:
             # They may have been a part of the work, or only a tunnel. A retry would end in the same way.
             await give_up(error=error)
             logging.getLogger("coterie").error("%s was given up: %s", held, error)
+
+
+def _failure(message: str, stderr: str, *, has_traceback: bool) -> CommandFailed:
+    """Return the error of a command, with the end of its standard error as plain text.
+
+    Args:
+        has_traceback: the cluster stores a traceback, as for a job. Otherwise, all output is in the message.
+    """
+    from coterie.client.rpc.payloads import CommandFailed
+
+    # A progress bar overwrites its line after each carriage return.
+    lines = [
+        cell(line.rstrip().rpartition("\r")[2].expandtabs(), sys.maxsize)
+        for line in _ANSI_SEQUENCE.sub("", stderr).strip().split("\n")
+    ]
+    detail, output = cell(lines[-1].strip(), LAST_LINE_LENGTH_MAX), "\n".join(lines)
+    if output == detail:
+        return CommandFailed(message, detail)
+    if has_traceback:
+        return CommandFailed(message, detail, f"{output}\n"[-TRACEBACK_LENGTH_MAX:])
+    return CommandFailed(message, f"{detail}\n\n{output[-TASK_OUTPUT_LENGTH_MAX:]}")
 
 
 def _input_of(data: object) -> bytes:

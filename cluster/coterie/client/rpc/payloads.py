@@ -29,6 +29,21 @@ _GAP = "  ...\n"
 _OWN_PACKAGES = ("coterie.", "asyncio.", "concurrent.")
 
 
+class CommandFailed(Exception):
+    """The exit code of a command was not 0, or its processes had to be stopped.
+
+    The worker does not log the attributes, because it has already printed the command's output.
+
+    Attributes:
+        detail: output that the cluster stores after the message.
+        output: output that the cluster stores instead of a traceback.
+    """
+
+    def __init__(self, message: str, detail: str = "", output: str = ""):
+        super().__init__(message)
+        self.detail, self.output = detail, output
+
+
 def payload_of(data: Any, default: Default | None = None) -> object:
     """Return the JSON value of a payload.
 
@@ -112,6 +127,8 @@ def failure_of(error: BaseException | None) -> dict[str, str] | None:
         message = str(error)
     except Exception:  # noqa: BLE001 - a broken __str__ must not prevent the release
         message = "(the message of this exception cannot be read)"
+    if (command := _failed_command(error)) and command.detail:
+        message += f": {command.detail}"
     return {
         "type": type(error).__name__,
         # Messages with file names may contain surrogates, which UTF-8 cannot encode.
@@ -122,6 +139,8 @@ def failure_of(error: BaseException | None) -> dict[str, str] | None:
 
 def traceback_of(error: BaseException | None) -> str | None:
     """Return the traceback of an error, without the frames that have called the handler."""
+    if command := _failed_command(error):
+        return command.output or None
     frames = None if error is None else error.__traceback__
     while frames and str(frames.tb_frame.f_globals.get("__name__")).startswith(_OWN_PACKAGES):
         frames = frames.tb_next
@@ -131,6 +150,12 @@ def traceback_of(error: BaseException | None) -> str | None:
     parts = traceback.format_exception(None, error, frames)
     text = _shortened([part[:_MESSAGE_LENGTH_MAX].rstrip("\n") + "\n" for part in parts])
     return text.encode(errors="replace").decode()
+
+
+def _failed_command(error: BaseException | None) -> CommandFailed | None:
+    """Return the failure of a command, also if it is the cause of a time limit's error."""
+    cause = error.__cause__ if isinstance(error, TimeoutError) else error
+    return cause if isinstance(cause, CommandFailed) else None
 
 
 def _shortened(parts: list[str]) -> str:
