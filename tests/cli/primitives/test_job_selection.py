@@ -131,6 +131,8 @@ def test_bytes_that_are_utf_8_are_text_for_people(shell: Shell) -> None:
         client.tube("php").put(b"\xff")
     text = r'{"job":"Grüße"}\x1b[2J\u202e\n'
     assert text in shell.line("coterie jobs list php --search grüße -o table").out
+    assert text in shell.line("coterie jobs list php").out
+    assert '"base64": "eyJq' in shell.line("coterie jobs list php -o json").out
     assert text in shell.line("coterie jobs show 5 -o table").out
     assert "base64:/w==" in shell.line("coterie jobs show 6 -o table").out
     assert '"base64": "eyJq' in shell.line("coterie jobs show 5 -o json").out

@@ -18,6 +18,7 @@ from coterie.api.schema.operations import PAGE_MAX
 from coterie.cli.support import exact_json, exits, rendering
 from coterie.cli.support.options import echo_err, exit_with
 from coterie.cli.support.progress import progress_bar
+from coterie.cli.support.rendering import readable
 from coterie.cli.support.session_names import name_or_id
 from coterie.cli.support.verbs import LIMIT, CliParameter, FieldValues, Verb, option
 from coterie.client.rpc import operations
@@ -97,9 +98,10 @@ def _with_query(values: FieldValues) -> FieldValues:
 
 
 def _with_workers(response: FieldValues) -> list[FieldValues]:
-    """Return the jobs; a worker without a name is shown by its session."""
+    """Return the jobs; a worker without a name is shown by its session, and a body as text, also for grep."""
     return [
-        job | {"worker": job.get("worker") or name_or_id(job, "session")}
+        job
+        | {"worker": job.get("worker") or name_or_id(job, "session"), "body": readable(job["body"])}
         for job in response["jobs"]
     ]
 

@@ -177,11 +177,16 @@ def cell_of(column: str, value: object, width: int = CELL_WIDTH_MAX) -> str:
         if TIMESTAMP_FIELDS.fullmatch(column.rpartition(".")[2]):
             return f"{datetime.fromtimestamp(value // 1_000, UTC):%Y-%m-%d %H:%M:%SZ}"
         return roughly(value)
+    return cell(readable(value), width)
+
+
+def readable(value: object) -> object:
+    """Return a payload as text if it is bytes in UTF-8, and otherwise unchanged."""
     if isinstance(value, Mapping) and value.keys() == {"base64"}:
         # Within a user's JSON, this member can have any value.
         with suppress(ValueError, TypeError):
-            value = base64.b64decode(value["base64"], validate=True).decode()
-    return cell(value, width)
+            return base64.b64decode(value["base64"], validate=True).decode()
+    return value
 
 
 def cell(value: object, width: int = CELL_WIDTH_MAX) -> str:
