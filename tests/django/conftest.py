@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Callable, Iterator
+from datetime import timedelta
 from types import ModuleType
 from typing import Any
 
@@ -17,6 +18,7 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> ModuleType:
     """Set up Django, and return the module of the tasks."""
     import django
     from django.conf import settings
+    from django.core.management import call_command
 
     settings.configure(
         USE_TZ=True,
@@ -27,21 +29,33 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> ModuleType:
                 "ENGINE": "django.db.backends.sqlite3",
                 "NAME": tmp_path_factory.mktemp(name) / "db",
             }
-            for name in ("default", "other")
+            for name in ("default", "other", "legacy")
         },
         INSTALLED_APPS=["coterie.django"],
         TASKS={"default": {"BACKEND": "coterie.django.CoterieBackend"}},
     )
     django.setup()
+    for name in ("default", "other"):
+        call_command("migrate", database=name, verbosity=0)
     return importlib.import_module("tests.django.shop_tasks")
 
 
 @pytest.fixture
-def make(shop: ModuleType, coterie: VirtualCluster) -> Iterator[Callable[..., Any]]:
+def make(
+    shop: ModuleType, coterie: VirtualCluster, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Callable[..., Any]]:
     """Return a function that sets the default backend, with some options."""
     from django.db import connections
 
+    from coterie.django import outbox, relay
     from coterie.django.backend import CoterieBackend, _shared_client
+    from coterie.django.models import OutboxTask
+
+    # None of these may end on a slow machine.
+    for name in ("ENQUEUE_TIMEOUT_MS", "WORKER_TIMEOUT_MS", "PAUSE_MS", "LOG_PAUSE_MS"):
+        monkeypatch.setattr(relay, name, 600_000)
+    for name in ("CLAIM", "INVALID_RETRY"):
+        monkeypatch.setattr(relay, name, timedelta(minutes=10))
 
     def make(**options: object) -> Any:
         defaults = {"ENDPOINTS": [coterie.url], "PREFIX": "shop/", "MODULES": [shop.__name__]}
@@ -50,6 +64,17 @@ def make(shop: ModuleType, coterie: VirtualCluster) -> Iterator[Callable[..., An
         return backend
 
     yield make
+    outbox.PAUSES.clear()
+    for name in ("default", "other"):
+        OutboxTask.objects.using(name).all().delete()
     connections.close_all()
     _shared_client((coterie.url,), None, None).close()
     _shared_client.cache_clear()
+
+
+@pytest.fixture
+def enqueued(make: Any, coterie: VirtualCluster) -> Callable[[], list[object]]:
+    """Set the backend, and return a function that lists the first argument of each job."""
+    make()
+    tube = coterie.client().tube("shop/default")
+    return lambda: [job.body["args"][0] for job in sorted(tube.jobs(), key=lambda job: job.job)]

@@ -22,6 +22,7 @@ from tests.docs.pages import PAGES
 SETTINGS = """
 SECRET_KEY = "secret"
 INSTALLED_APPS = ["coterie.django", "shop"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "../shop.db"}}
 OPTIONS = {
     "GROUP_ARGUMENT": "customer",
     "PER_QUEUE": {"default": {"GROUP_LIMIT": 1}},
@@ -76,6 +77,7 @@ class Release(Project):
         for name, text in {"__init__": "", "settings": settings, "tasks": tasks}.items():
             (folder / f"shop/{name}.py").write_text(text)
         super().__init__(folder, "shop.settings", cluster.urls)
+        self.manage("migrate")
 
     def shell(self, code: str) -> list[str]:
         return self.manage("shell", "-v", "0", "-c", f"from shop.tasks import *\n{code}")
@@ -258,10 +260,8 @@ def query():
 def test_an_interrupted_transaction_does_not_fail_the_next_task(
     coterie_fresh_cluster: ProcessCluster, tmp_path: Path
 ) -> None:
-    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "shop.db")}
     settings = SETTINGS + 'del OPTIONS["SCHEDULES"]; OPTIONS["RETRIES"] = 0\n'
     settings += 'OPTIONS["PER_TASK"] = {"shop.tasks.begin": {"TIME_LIMIT": "2s"}}\n'
-    settings += f'DATABASES = {{"default": {database}}}'
     release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS + TRANSACTIONS)
     release.shell("begin.enqueue(); query.enqueue()")
     with release.worker("--concurrency", "1"):

@@ -7,6 +7,5 @@ It uses `django.tasks` with Django 6 or later, and the package django-tasks with
 """
 
 from coterie.django.backend import CoterieBackend
-from coterie.django.transactions import EnqueueFailed
 
-__all__ = ["CoterieBackend", "EnqueueFailed"]
+__all__ = ["CoterieBackend"]

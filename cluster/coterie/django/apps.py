@@ -1,11 +1,9 @@
-"""The application, which provides the commands and the checks."""
+"""The application, which provides the commands, the checks and the table of the outbox."""
 
 from django.apps import AppConfig
 from django.core import checks
-from django.db.backends.signals import connection_created
 
-from coterie.django.checks import check_backends
-from coterie.django.transactions import watch_commits
+from coterie.django.checks import check_backends, check_outbox
 
 
 class CoterieConfig(AppConfig):
@@ -15,7 +13,7 @@ class CoterieConfig(AppConfig):
     label = "coterie"
 
     def ready(self) -> None:
-        """Register the checks, and watch the commits of all databases."""
-        connection_created.connect(watch_commits)
+        """Register the checks."""
         # django-tasks would call the checks of a backend only if it is an installed app.
         checks.register(check_backends)
+        checks.register(check_outbox, checks.Tags.database)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache, cached_property
@@ -13,24 +14,23 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 from django.utils.crypto import constant_time_compare
 
-from coterie.api.schema.durations import Length
+from coterie.api.schema.durations import Length, ms_of
 from coterie.client.jobs import with_payloads
 from coterie.client.rpc import operations
+from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.responses import JobView
 from coterie.client.rpc.result_ids import KEY_LENGTH, KeyedJob, job_in
 from coterie.client.sync.client import Client
-from coterie.django import compat, results
+from coterie.django import compat, outbox, results
 from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
-from coterie.django.transactions import (
-    CURRENT_COMMIT,
-    PendingTask,
-    open_transactions,
-    pending_result,
-)
+from coterie.django.relay import Relay
 from coterie.django.worker import TaskWorker
 from coterie.errors import JobNotFound
+
+# How often `get_result` looks whether a task has left the outbox.
+OUTBOX_POLL_MS = 200
 
 # By id. Django makes a backend for each thread, and a live server test has several threads.
 _TEST_RESULTS: dict[str, Any] = {}
@@ -66,6 +66,15 @@ class CoterieBackend(compat.BaseTaskBackend):
         return _shared_client(options.endpoints, options.tls, options.token)
 
     @property
+    def relay(self) -> Relay:
+        """The relay, which moves tasks from the outbox to the cluster."""
+        return Relay(self.config, self.client)
+
+    @property
+    def _uses_outbox(self) -> bool:
+        return self.config.options.enqueue_on_commit and not outbox.is_in_test_case()
+
+    @property
     def _is_isolated(self) -> bool:
         """Whether a test runner has called `setup_test_environment`, and the cluster must not be used."""
         # Django has no public sign of this. `mail.outbox` also exists outside of tests.
@@ -73,9 +82,10 @@ class CoterieBackend(compat.BaseTaskBackend):
         return hasattr(state, "saved_data") and not self.config.options.cluster_in_tests
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Put a job for a task, and return its `TaskResult`. In a transaction, put it after the commit.
+        """Write a task to the outbox, and return its `TaskResult`. Its job is put after the commit.
 
         Raises:
+            ImproperlyConfigured: the table of the outbox is missing.
             InvalidTask: workers would not find the task, or the name of its queue is invalid.
             TypeError, ValueError: the cluster would refuse the arguments.
         """
@@ -94,10 +104,8 @@ class CoterieBackend(compat.BaseTaskBackend):
             return _TEST_RESULTS.setdefault(result.id, result)
         # An invalid option of the client must raise before the commit.
         client, result = self.client, results.new_result(config, task, str(job), call)
-        if config.options.enqueue_on_commit and (transactions := open_transactions()):
-            PendingTask(self, request, result, transactions).register()
-        elif commit := CURRENT_COMMIT.get():
-            commit.put([PendingTask(self, request, result, set())])
+        if self._uses_outbox:
+            outbox.add(self, job, request, result)
         else:
             request.decode(client.call(request))
             compat.signals.task_enqueued.send(type(self), task_result=result)
@@ -114,15 +122,10 @@ class CoterieBackend(compat.BaseTaskBackend):
         if self._is_isolated:
             if result_id in _TEST_RESULTS:
                 return _TEST_RESULTS[result_id]
-        elif pending := pending_result(self, result_id):
-            return pending
-        else:
-            with suppress(JobNotFound):
-                if job := self._job_of(str(result_id)):
-                    if wait:
-                        job = self.client.tube(job.tube).job(job.job, wait=wait)
-                    with suppress(LookupError, ValueError):
-                        return results.stored_result(self.config, job)
+        elif uncommitted := outbox.uncommitted_result(self.config, str(result_id)):
+            return uncommitted
+        elif result := self._committed_result(str(result_id), ms_of(wait, "wait")):
+            return result
         raise compat.exceptions.TaskResultDoesNotExist(result_id)
 
     def worker(self, queues: Sequence[str], concurrency: int = 1) -> TaskWorker:
@@ -132,6 +135,24 @@ class CoterieBackend(compat.BaseTaskBackend):
             ValueError: a queue is not one of QUEUES.
         """
         return TaskWorker(self.config, self.client, type(self), queues, concurrency)
+
+    def _committed_result(self, result_id: str, wait_ms: int) -> Any:
+        """Return the result of a task, or None. A row is deleted after its put, so read the outbox first."""
+        until_ms, keyed = now_ms() + wait_ms, job_in(result_id)
+        if isinstance(keyed, KeyedJob) and self.config.queue_of(keyed.tube) is not None:
+            while self._uses_outbox and (request := outbox.find(self.config, keyed)):
+                if now_ms() >= until_ms:
+                    with suppress(LookupError):
+                        return results.outbox_result(self.config, keyed, request)
+                    return None
+                time.sleep(OUTBOX_POLL_MS / 1_000)
+        with suppress(JobNotFound):
+            if job := self._job_of(result_id):
+                if (left_ms := until_ms - now_ms()) > 0:
+                    job = self.client.tube(job.tube).job(job.job, wait=left_ms / 1_000)
+                with suppress(LookupError, ValueError):
+                    return results.stored_result(self.config, job)
+        return None
 
     def _job_of(self, result_id: str) -> JobView | None:
         """Return the job of a result. The id may come from a URL, and name any job in the cluster."""

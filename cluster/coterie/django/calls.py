@@ -108,7 +108,7 @@ def put_request(config: Config, task: Any, call: Call, job: KeyedJob) -> ApiRequ
     """Return the request that puts the job for a call.
 
     Raises:
-        TypeError, ValueError: the cluster would refuse it, which is too late after a commit.
+        TypeError, ValueError: the cluster would refuse it, and it would stay in the outbox.
     """
     body, settings = job_for(config, task, call)
     if (size := len(msgspec.json.encode(body))) > HTTP_BODY_BYTES_MAX:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from difflib import get_close_matches
 from traceback import walk_tb
 from typing import Any
@@ -19,6 +21,7 @@ from coterie.api.schema.fields import TEXT_PATTERN
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.environment import endpoints_and_tls
 from coterie.client.rpc.result_ids import KEY_LENGTH
+from coterie.django import outbox
 from coterie.django.backend import CoterieBackend
 from coterie.django.calls import bind
 from coterie.django.compat import tasks
@@ -49,6 +52,33 @@ def check_backends(**_: object) -> list[Any]:
             except InvalidOption as error:
                 errors.append(_error(1, error.where, error.problem, error.hint))
     return errors
+
+
+def check_outbox(databases: Sequence[str] | None = None, **_: object) -> list[Any]:
+    """Return warnings about the outbox in the databases of `check --database`."""
+    # `migrate` runs these checks before it creates the table. An error would even stop it.
+    if not databases or sys.argv[1:2] == ["migrate"]:
+        return []
+    warnings: list[Any] = []
+    for backend in tasks.task_backends.all():
+        # `check_backends` reports an invalid option.
+        with suppress(InvalidOption):
+            if isinstance(backend, CoterieBackend) and backend.config.options.enqueue_on_commit:
+                for database in outbox.databases():
+                    if database in databases:
+                        warnings += _check_table(backend.config, database)
+    return warnings
+
+
+def _check_table(config: Config, database: str) -> Iterator[Any]:
+    where = f'TASKS["{config.alias}"]'
+    if not outbox.has_table(database):
+        problem = f'the table coterie_outbox is missing in the database "{database}"'
+        hint = f'run "manage.py migrate --database {database}"'
+        yield checks.Warning(problem, hint=hint, obj=where, id="coterie.W003")
+    elif stuck := outbox.describe_stuck(config, database):
+        hint = "make sure that a worker is running, and read its log"
+        yield checks.Warning(stuck, hint=hint, obj=where, id="coterie.W004")
 
 
 def _error(number: int, where: str, problem: str, hint: str) -> Any:

@@ -89,12 +89,16 @@ def task_of(config: Config, job: Job | JobView, call: Call) -> Any:
     Raises:
         LookupError: this process does not have the task, or the tube is not a queue of the backend.
     """
-    if (queue := config.queue_of(job.tube)) is None:
-        raise LookupError(f'tube "{job.tube}" is not one of the QUEUES of the backend')
+    return _task_in(config, job.tube, job.priority, call)
+
+
+def _task_in(config: Config, tube: str, priority: int, call: Call) -> Any:
+    if (queue := config.queue_of(tube)) is None:
+        raise LookupError(f'tube "{tube}" is not one of the QUEUES of the backend')
     if call.task not in config.tasks:
         raise LookupError(f"unknown task {call.task!r}; {HINT}")
     return config.tasks[call.task].using(
-        priority=max(base.TASK_MIN_PRIORITY, min(-job.priority, base.TASK_MAX_PRIORITY)),
+        priority=max(base.TASK_MIN_PRIORITY, min(-priority, base.TASK_MAX_PRIORITY)),
         queue_name=queue,
         run_after=call.run_after,
         backend=config.alias,
@@ -120,6 +124,16 @@ def job_result(result: Any) -> object:
             f"{JOB_RESULT_BYTES_MAX} fit; store it elsewhere, and return its key"
         )
     return compressed
+
+
+def outbox_result(config: Config, job: KeyedJob, request: dict[str, Any]) -> Any:
+    """Return the `TaskResult` of a task in the outbox, from the body of its request.
+
+    Raises:
+        LookupError: this process does not have the task.
+    """
+    call = call_in(request["body"])
+    return new_result(config, _task_in(config, job.tube, request["priority"], call), str(job), call)
 
 
 def stored_result(config: Config, job: JobView) -> Any:

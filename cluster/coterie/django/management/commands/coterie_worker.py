@@ -52,7 +52,8 @@ class Command(BackendCommand):
         self.stdout.flush()
         code = 1
         try:
-            worker.run(signals=True, grace=options["grace"])
+            with backend.relay.running():
+                worker.run(signals=True, grace=options["grace"])
             code = 0
         except RuntimeError as error:
             raise CommandError(str(error)) from error

@@ -1,0 +1,41 @@
+"""The table of the outbox."""
+
+from django.db import models
+
+
+class OutboxTask(models.Model):
+    """A task that is enqueued, but may not be in the cluster yet. All times are from the database's clock.
+
+    Attributes:
+        backend: the PREFIX and the alias of its backend.
+        group: the group of its job; empty if it has none.
+        request: the body of the request that puts its job, as JSON.
+        claim: the random token of the last claim.
+        claims: the number of claims that may have put the job, including the current one.
+        claimed_until: no other process may claim the row before this time.
+        error: the last refusal by the cluster.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    backend = models.CharField(max_length=200)
+    tube = models.CharField(max_length=200)
+    group = models.CharField(max_length=200, default="")
+    key = models.CharField(max_length=32)
+    request = models.TextField()
+    created_at = models.DateTimeField()
+    claim = models.CharField(max_length=32, default="")
+    claims = models.IntegerField(default=0)
+    claimed_until = models.DateTimeField(null=True)
+    error = models.TextField(default="")
+
+    class Meta:
+        """The indexes find the oldest rows of a tube and of a group, and the claimed rows."""
+
+        db_table = "coterie_outbox"
+        default_permissions = ()
+        constraints = (models.UniqueConstraint(fields=["key"], name="coterie_outbox_key"),)
+        indexes = (
+            models.Index(fields=["backend", "tube", "id"], name="coterie_outbox_tube"),
+            models.Index(fields=["group", "id"], name="coterie_outbox_group"),
+            models.Index(fields=["claimed_until"], name="coterie_outbox_claimed"),
+        )

@@ -1,0 +1,289 @@
+"""Move the rows of the outbox to the cluster: claim them, put their jobs, and delete them.
+
+The process that has enqueued a task tries this once, for a short time. Workers try it until it succeeds.
+
+A claim is a conditional UPDATE with an expiry, so no lock of the database is held during a put, and the rows of a
+dead process become free again. A group keeps its order, because a row is put only together with or after all
+older rows of its group, and because each batch is atomic.
+"""
+
+from __future__ import annotations
+
+import secrets
+import threading
+from collections import defaultdict, deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import timedelta
+from typing import Any
+
+from django.db import connections
+from django.db.models import F, Max, Q
+from django.db.models.functions import Now
+
+from coterie.client.rpc import batches, operations
+from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.requests import Request, Response
+from coterie.client.sync.client import Client
+from coterie.django import outbox
+from coterie.django.options import Config
+from coterie.django.outbox import PAUSES
+from coterie.errors import CoterieError, Definite, DiskFull, DuplicateKey, MemoryFull, Refused
+
+# The timeouts of a put: after a commit, while a user waits for it, and in a worker.
+ENQUEUE_TIMEOUT_MS = 1_000
+WORKER_TIMEOUT_MS = 3_000
+# A claim is renewed before a request if it is older than RENEW_MS. So it outlasts each timeout by 5 s, in which
+# a request without a response can still arrive.
+CLAIM = timedelta(seconds=10)
+RENEW_MS = 2_000
+# After a timeout, a process leaves its new rows to the workers for this time, so that only one of its
+# requests waits. A worker skips a tube for this time after a refusal.
+PAUSE_MS = 5_000
+# A deployment may mend the cause of any refusal, so even an invalid row is tried again.
+INVALID_RETRY = timedelta(minutes=1)
+# How often a worker looks for rows, and how long it leaves a new row to the process that wrote it.
+POLL = timedelta(seconds=1)
+LOG_PAUSE_MS = 60_000
+
+ROWS_MAX = batches.COMMANDS_MAX
+# The cluster returns these at once, and has put no job of the batch.
+_REFUSALS = (Refused, MemoryFull, DiskFull)
+
+
+class Relay:
+    """Puts the jobs of the rows of one backend. Its methods log their errors, and do not raise them."""
+
+    def __init__(self, config: Config, client: Client) -> None:
+        self._config, self._client = config, client
+
+    def put_new(self, database: str, rows: list[Any]) -> None:
+        """Put the rows of a commit, or leave them to the workers."""
+        by_tube: defaultdict[str, list[Any]] = defaultdict(list)
+        for row in rows:
+            by_tube[row.tube].append(row)
+        for tube, of_tube in by_tube.items():
+            if self._client in PAUSES:
+                return
+            try:
+                for start in range(0, len(of_tube), ROWS_MAX):
+                    self._put(database, of_tube[start : start + ROWS_MAX], ENQUEUE_TIMEOUT_MS)
+            except Exception as error:  # noqa: BLE001 - the caller's transaction is committed
+                if not isinstance(error, _REFUSALS):
+                    PAUSES.add(self._client, PAUSE_MS)
+                _warn(tube, f'cannot put tasks into "{tube}" now; a worker will put them: {error}')
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Put the rows that other processes have left, in a thread, until the end of the block."""
+        stop = threading.Event()
+
+        def run() -> None:
+            while not stop.is_set():
+                self._pass(POLL, stop)
+                stop.wait(POLL.total_seconds())
+            connections.close_all()
+
+        thread = threading.Thread(target=run, name="coterie-outbox", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            stop.set()
+            # A database that hangs must not keep the worker alive.
+            thread.join(CLAIM.total_seconds())
+
+    def put_all(self) -> None:
+        """Make one pass over the table, and put all rows that can be put now."""
+        self._pass(timedelta(0), threading.Event())
+
+    def _pass(self, least_age: timedelta, stop: threading.Event) -> None:
+        for database in outbox.databases():
+            try:
+                self._pass_over(database, least_age, stop)
+            except Exception as error:  # noqa: BLE001 - the next pass tries again
+                _warn(
+                    f"database {database}",
+                    f'cannot use the outbox of the database "{database}": {error}',
+                )
+                connections[database].close()
+
+    def _pass_over(self, database: str, least_age: timedelta, stop: threading.Event) -> None:
+        connection = connections[database]
+        if not outbox.has_table(database):
+            connection.close()
+            if self._config.options.enqueue_on_commit and database == outbox.databases()[0]:
+                _warn("table", f"the table coterie_outbox is missing; {outbox.MIGRATE_HINT}")
+            return
+        if not connection.get_autocommit():
+            connection.rollback()
+            connection.set_autocommit(True)
+        rows = outbox.rows_of(self._config, database).filter(created_at__lte=Now() - least_age)
+        # The tubes take turns. The pass ends at the rows that exist now, so that the next one sees new tubes.
+        turns = deque(rows.values_list("tube").annotate(Max("id")))
+        had_rows = bool(turns)
+        while turns and not stop.is_set():
+            tube, last = turns.popleft()
+            if (self._client, tube) in PAUSES:
+                continue
+            page = self._oldest_free(database, rows.filter(tube=tube, id__lte=last), tube)
+            try:
+                if page and self._put(database, page, WORKER_TIMEOUT_MS):
+                    turns.append((tube, last))
+            except CoterieError as error:
+                if isinstance(error, _REFUSALS):
+                    PAUSES.add((self._client, tube), PAUSE_MS)
+                _warn(tube, f'cannot put the tasks of the outbox into "{tube}", retrying: {error}')
+        if had_rows and (report := (self._client, "report", database)) not in PAUSES:
+            if text := outbox.describe_stuck(self._config, database):
+                PAUSES.add(report, LOG_PAUSE_MS)
+                LOG.error("%s", text)
+
+    def _oldest_free(self, database: str, candidates: Any, tube: str) -> list[Any]:
+        """Return the oldest rows that are not claimed, and have no claimed row in their group."""
+        claimed = outbox.rows_of(self._config, database).filter(tube=tube, claimed_until__gt=Now())
+        free = candidates.filter(_is_free()).exclude(
+            group__in=claimed.exclude(group="").values("group")
+        )
+        return list(
+            free.order_by("id").values_list("id", "tube", "group", "key", named=True)[:ROWS_MAX]
+        )
+
+    def _put(self, database: str, page: list[Any], timeout_ms: int) -> bool:
+        """Put some rows of one tube, and the older rows of their groups. Return False if those are too many.
+
+        Raises:
+            CoterieError: the tube accepts no jobs now, or the cluster is unreachable.
+        """
+        rows = outbox.rows_of(self._config, database)
+        # Not the ids: after a rollback, SQLite gives them to other rows.
+        keys = [row.key for row in page]
+        if groups := {row.group for row in page} - {""}:
+            older = rows.filter(tube=page[0].tube, group__in=groups, id__lt=page[-1].id)
+            keys += older.exclude(key__in=keys).values_list("key", flat=True)[: ROWS_MAX + 1]
+            if len(keys) > len(page) + ROWS_MAX:
+                return False
+        _Claim(rows.model.objects.using(database), keys, self._client, timeout_ms).put()
+        return True
+
+
+class _Claim:
+    """One attempt to put some rows of a tube. It claims those that are free."""
+
+    def __init__(self, table: Any, keys: list[str], client: Client, timeout_ms: int) -> None:
+        self._client, self._timeout_ms = client, timeout_ms
+        token, self._renewed_ms = secrets.token_hex(16), now_ms()
+        wanted = table.filter(key__in=keys)
+        wanted.filter(_is_free()).update(
+            claim=token, claims=F("claims") + 1, claimed_until=Now() + CLAIM
+        )
+        self._claimed = wanted.filter(claim=token)
+        self._rows: list[Any] = []
+        self._groups_with_invalid_row: set[str] = set()
+        # The ids of the claimed rows that were not sent or were refused, and of those that are in the cluster.
+        self._unsent: set[int] = set()
+        self._done: set[int] = set()
+        groups_of_others = set()
+        for row in wanted.order_by("id"):
+            if row.claim != token:
+                groups_of_others.add(row.group)
+                continue
+            self._unsent.add(row.id)
+            if not (row.group and row.group in groups_of_others):
+                self._rows.append(row)
+
+    def put(self) -> None:
+        """Put the jobs, delete their rows, and release the others. A row without a response stays claimed."""
+        try:
+            rows = [row for row in self._rows if row.claims == 1 or not self._find(row)]
+            for commands in batches.split([*map(_request_of, rows)]):
+                self._send(rows[: len(commands)])
+                del rows[: len(commands)]
+        except CoterieError as error:
+            self._end({"error": str(error)} if isinstance(error, _REFUSALS) else {})
+            raise
+        self._end({})
+
+    def _end(self, changes: dict[str, str]) -> None:
+        if self._done:
+            self._claimed.filter(id__in=self._done).delete()
+        if unsent := self._unsent - self._done:
+            self._release(unsent, claimed_until=None, **changes)
+
+    def _release(self, ids: set[int], **changes: object) -> None:
+        self._claimed.filter(id__in=ids).update(claim="", claims=F("claims") - 1, **changes)
+
+    def _find(self, row: Any) -> bool:
+        """Return whether an earlier claim has put the job. A put would not notice a job that has finished."""
+        request = operations.list_jobs(row.tube, key=row.key)
+        if request.decode(self._call(request)).jobs:
+            self._done.add(row.id)
+        return row.id in self._done
+
+    def _send(self, rows: list[Any]) -> None:
+        """Put all rows or none. After a refusal, try each half, to find the row that has caused it."""
+        rows = [
+            row for row in rows if not (row.group and row.group in self._groups_with_invalid_row)
+        ]
+        if not rows:
+            return
+        ids, request = {row.id for row in rows}, _request_of(rows[0])
+        if len(rows) > 1:
+            commands = [batches.command_in_batch(_request_of(row)) for row in rows]
+            request = operations.run_batch(commands=commands, atomic=True)
+        try:
+            self._call(request)
+        except CoterieError as error:
+            if not error.definite:
+                self._unsent -= ids
+                raise
+            if len(rows) > 1 and (isinstance(error, _REFUSALS) or _is_invalid(error)):
+                self._send(rows[: len(rows) // 2])
+                self._send(rows[len(rows) // 2 :])
+            elif isinstance(error, DuplicateKey):
+                self._done |= ids
+            elif _is_invalid(error):
+                self._groups_with_invalid_row.add(rows[0].group)
+                self._unsent -= ids
+                self._release(ids, claimed_until=Now() + INVALID_RETRY, error=str(error))
+                _warn("invalid", f"row {rows[0].id} of the outbox is refused, and stays: {error}")
+            else:
+                raise
+        else:
+            self._done |= ids
+
+    def _call(self, request: Request) -> Response:
+        """Send a request while the claim is valid."""
+        if (now := now_ms()) - self._renewed_ms > RENEW_MS:
+            renewed = self._claimed.filter(id__in=self._unsent).update(claimed_until=Now() + CLAIM)
+            if renewed < len(self._unsent):
+                raise Definite("the claim has expired, and another process has taken the rows")
+            self._renewed_ms = now
+        try:
+            return self._client.call(request, timeout_ms=self._timeout_ms)
+        except OSError as error:
+            raise Definite(f"cannot read the access token: {error}") from error
+
+
+def _is_free() -> Any:
+    return Q(claimed_until=None) | Q(claimed_until__lte=Now())
+
+
+def _is_invalid(error: CoterieError) -> bool:
+    """Return whether an error is caused by a row, and not by its tube, the token or the cluster."""
+    if isinstance(error, Refused):
+        return not error.retryable and error.status not in {401, 403}
+    # A proxy may limit the size of a request.
+    return error.code == "http_413"
+
+
+def _request_of(row: Any) -> Request:
+    return operations.put_job(row.tube, **outbox.request_in(row))
+
+
+def _warn(topic: str, text: str) -> None:
+    """Log a warning, unless one about the same tube or database was logged in the last minute."""
+    if ("log", topic) not in PAUSES:
+        PAUSES.add(("log", topic), LOG_PAUSE_MS)
+        LOG.warning("%s", text)
