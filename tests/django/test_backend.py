@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import json
+import logging
 import re
 import sys
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
+from django.test import modify_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils.html import escape
 
 from coterie.django.compat import InvalidTask, exceptions, signals
+from coterie.django.discovery import SKIPPED
 from coterie.testing.virtual import VirtualCluster
 from tests.django.working import finished, until, working
 
@@ -274,6 +278,45 @@ def test_the_tasks_of_a_package_are_found(
     )
     monkeypatch.syspath_prepend(tmp_path)
     assert list(make(MODULES=["billing"]).config.tasks) == ["billing.mail.send"]
+
+
+TASK = "try: from django.tasks import task\nexcept ImportError:\n    from django_tasks import task\n@task\ndef run(): ..."
+
+
+def test_the_tasks_of_any_module_of_an_app_are_found(
+    make: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    found = ["__init__", "runner", "jobs/__init__", "jobs/mail"]
+    tests = ["tests", "test_mail", "jobs/test/__init__", "conftest", "migrations/__init__"]
+    others = ["__main__", "venv/lib/x", "node_modules/x", "plugin/__init__", "plugin/apps"]
+    sources = dict.fromkeys(found + tests + others, TASK)
+    sources |= {"optional": f"import no_library\n{TASK}", "script": "# import django_tasks"}
+    for name, source in sources.items():
+        (path := tmp_path / f"backfill/{name}.py").parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    with modify_settings(INSTALLED_APPS={"append": "backfill"}), mock.patch.dict(SKIPPED):
+        backend = make(MODULES=[])
+        backend.worker(["default"])
+    modules = {"backfill", "backfill.runner", "backfill.jobs", "backfill.jobs.mail"}
+    assert set(backend.config.tasks) == {f"{module}.run" for module in modules}
+    assert {name for name in sys.modules if name.startswith("backfill")} == modules
+    assert "cannot import backfill.optional" in caplog.text
+
+
+@pytest.mark.parametrize("is_django_silent", [False, True])
+def test_a_traceback_is_logged_once(
+    shop: Any,
+    make: Any,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+    is_django_silent: bool,
+) -> None:
+    if is_django_silent:
+        monkeypatch.setattr(signals.logger, "propagate", False)
+        monkeypatch.setattr(signals.logger, "handlers", [logging.NullHandler()])
+    finished(make(), shop.fail.enqueue())
+    assert caplog.text.count("Traceback") == 1
 
 
 def test_an_unknown_task_waits_for_a_newer_worker(

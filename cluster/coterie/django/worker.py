@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from contextvars import copy_context
@@ -28,6 +29,7 @@ from coterie.client.workers.worker import limit_work
 from coterie.django import results
 from coterie.django.calls import bind, call_in
 from coterie.django.compat import Status, base, normalize_json, signals, tasks
+from coterie.django.discovery import SKIPPED
 from coterie.django.interruptions import call_task
 from coterie.django.options import Config, suggestion
 from coterie.errors import CoterieError
@@ -67,6 +69,8 @@ class TaskWorker:
                 raise ValueError(f'unknown queue "{queue}"; {suggestion(queue, config.queues)}')
         # Import the tasks now, so that a broken module stops the worker before it takes a job.
         LOG.info("found %d tasks", len(config.tasks))
+        for module, error in SKIPPED.items():
+            LOG.warning("cannot import %s, so its tasks are unknown: %s", module, error)
         self._config, self._client, self._sender = config, client, sender
         self._worker = client.worker(
             *map(config.tube, queues), handle=self._handle, concurrency=concurrency
@@ -199,7 +203,7 @@ class TaskWorker:
                 replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=errors)
             )
         close_old_connections()
-        _give_up(job, error)
+        _give_up(job, error, is_printed=_django_prints_errors())
 
     def _raise_if_timed_out(self, job: Job) -> None:
         """Raise the error of a previous attempt that hung after its time limit, and could not give the job up."""
@@ -213,6 +217,29 @@ class TaskWorker:
         signals.task_finished.send_robust(self._sender, task_result=result)
 
 
-def _give_up(job: Job, error: BaseException) -> None:
-    LOG.error("%s (%s) has failed, and is not retried", job, job.name, exc_info=error)
+def _give_up(job: Job, error: BaseException, *, is_printed: bool = False) -> None:
+    text = "%s (%s) has failed, and is not retried"
+    if is_printed:
+        LOG.warning(text, job, job.name)
+    else:
+        LOG.error(text, job, job.name, exc_info=error)
     job.fail(error=error)
+
+
+def _django_prints_errors() -> bool:
+    """Return whether Django's log of a failed task reaches a stream or a file.
+
+    With its default settings and without DEBUG, Django 6 only mails it to the ADMINS.
+    """
+    logger: logging.Logger | None = signals.logger
+    record = logging.makeLogRecord({"name": signals.logger.name, "levelno": logging.ERROR})
+    if not signals.logger.isEnabledFor(logging.ERROR):
+        return False
+    while logger is not None:
+        for handler in logger.handlers:
+            is_stream = isinstance(handler, logging.StreamHandler)
+            if is_stream and handler.level <= logging.ERROR and handler.filter(record):
+                return True
+        logger = logger.parent if logger.propagate else None
+    # Without any handler, Python prints it.
+    return not signals.logger.hasHandlers()
