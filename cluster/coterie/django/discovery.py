@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import pkgutil
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -63,14 +62,14 @@ def _search(folder: Path, package: str) -> Iterator[str]:
         name = path.name.removesuffix(".py")
         if not name.isidentifier() or _NOT_SEARCHED.fullmatch(name):
             continue
-        if path.suffix == ".py":
-            with suppress(OSError):
+        with suppress(OSError):
+            if path.suffix == ".py":
                 source = path.read_bytes()
                 if b"tasks" in source and _IMPORTS_TASKS.search(source):
                     yield package if name == "__init__" else f"{package}.{name}"
-        # A package with `apps.py` is another app, which is searched only if it is installed.
-        elif os.path.exists(path / "__init__.py") and not (path / "apps.py").exists():
-            yield from _search(path, f"{package}.{name}")
+            # A package with `apps.py` is another app, which is searched only if it is installed.
+            elif (path / "__init__.py").exists() and not (path / "apps.py").exists():
+                yield from _search(path, f"{package}.{name}")
 
 
 def _importable(names: Iterable[str]) -> Iterator[ModuleType]:

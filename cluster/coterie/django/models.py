@@ -29,7 +29,7 @@ class OutboxTask(models.Model):
     error = models.TextField(default="")
 
     class Meta:
-        """The indexes find the oldest rows of a tube and of a group, and the claimed rows."""
+        """The indexes find the oldest rows of a tube and of a group."""
 
         db_table = "coterie_outbox"
         default_permissions = ()
@@ -37,5 +37,4 @@ class OutboxTask(models.Model):
         indexes = (
             models.Index(fields=["backend", "tube", "id"], name="coterie_outbox_tube"),
             models.Index(fields=["group", "id"], name="coterie_outbox_group"),
-            models.Index(fields=["claimed_until"], name="coterie_outbox_claimed"),
         )

@@ -35,7 +35,7 @@ from coterie.django.options import Config
 MIGRATE_HINT = 'run "manage.py migrate", with "coterie.django" in INSTALLED_APPS'
 # Workers and `check` report a row of this age.
 OLD = timedelta(minutes=1)
-# How long a process assumes that a second database still has no table.
+# How long a process assumes that a second database still has no table, or is unreachable.
 NO_TABLE_MS = 60_000
 
 
@@ -106,10 +106,12 @@ def databases() -> list[str]:
 def has_table(database: str) -> bool:
     """Return whether a database is migrated. A query that fails would break the caller's transaction."""
     if database not in _WITH_TABLE and ("table", database) not in PAUSES:
-        if "coterie_outbox" in connections[database].introspection.table_names():
-            _WITH_TABLE.add(database)
-        elif database != databases()[0]:
-            PAUSES.add(("table", database), NO_TABLE_MS)
+        try:
+            if "coterie_outbox" in connections[database].introspection.table_names():
+                _WITH_TABLE.add(database)
+        finally:
+            if database not in _WITH_TABLE and database != databases()[0]:
+                PAUSES.add(("table", database), NO_TABLE_MS)
     return database in _WITH_TABLE
 
 
@@ -263,7 +265,7 @@ class _Write:
         result = self.task.result
         try:
             self.task.row.save(using=self.main)
-        except Exception:
+        except Exception:  # noqa: BLE001 - the caller's transaction is committed
             # The arguments may be private, so they are not in the message.
             extra = {"task_args": result.args, "task_kwargs": result.kwargs}
             text = "cannot write %s (%s) to the outbox after its commit, so it is lost"

@@ -13,11 +13,11 @@ import secrets
 import threading
 from collections import defaultdict, deque
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import timedelta
 from typing import Any
 
-from django.db import connections
+from django.db import Error, connections
 from django.db.models import F, Max, Q
 from django.db.models.functions import Now
 
@@ -47,7 +47,10 @@ INVALID_RETRY = timedelta(minutes=1)
 POLL = timedelta(seconds=1)
 LOG_PAUSE_MS = 60_000
 
+# The rows of one claim, without the older rows of their groups, of which it takes as many again.
 ROWS_MAX = batches.COMMANDS_MAX
+# The rows that a worker reads at once. The query for them may scan the whole table.
+TURN_ROWS_MAX = 2_000
 # The cluster returns these at once, and has put no job of the batch.
 _REFUSALS = (Refused, MemoryFull, DiskFull)
 
@@ -67,8 +70,8 @@ class Relay:
             if self._client in PAUSES:
                 return
             try:
-                for start in range(0, len(of_tube), ROWS_MAX):
-                    self._put(database, of_tube[start : start + ROWS_MAX], ENQUEUE_TIMEOUT_MS)
+                for page in _pages(of_tube):
+                    self._put(database, page, ENQUEUE_TIMEOUT_MS)
             except Exception as error:  # noqa: BLE001 - the caller's transaction is committed
                 if not isinstance(error, _REFUSALS):
                     PAUSES.add(self._client, PAUSE_MS)
@@ -76,40 +79,44 @@ class Relay:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Put the rows that other processes have left, in a thread, until the end of the block."""
+        """Put the rows that other processes have left, in the background, until the end of the block."""
         stop = threading.Event()
 
-        def run() -> None:
+        def run(database: str) -> None:
             while not stop.is_set():
-                self._pass(POLL, stop)
+                self._try_pass(database, POLL, stop)
                 stop.wait(POLL.total_seconds())
             connections.close_all()
 
-        thread = threading.Thread(target=run, name="coterie-outbox", daemon=True)
-        thread.start()
+        # One for each database, because a database that hangs must not delay the others, nor the exit.
+        threads = [
+            threading.Thread(target=run, args=(database,), name="coterie-outbox", daemon=True)
+            for database in outbox.databases()
+        ]
+        for thread in threads:
+            thread.start()
         try:
             yield
         finally:
             stop.set()
-            # A database that hangs must not keep the worker alive.
-            thread.join(CLAIM.total_seconds())
+            for thread in threads:
+                thread.join(CLAIM.total_seconds())
 
     def put_all(self) -> None:
-        """Make one pass over the table, and put all rows that can be put now."""
-        self._pass(timedelta(0), threading.Event())
-
-    def _pass(self, least_age: timedelta, stop: threading.Event) -> None:
+        """Make one pass over the tables, and put all rows that can be put now."""
         for database in outbox.databases():
-            try:
-                self._pass_over(database, least_age, stop)
-            except Exception as error:  # noqa: BLE001 - the next pass tries again
-                _warn(
-                    f"database {database}",
-                    f'cannot use the outbox of the database "{database}": {error}',
-                )
+            self._try_pass(database, timedelta(0), threading.Event())
+
+    def _try_pass(self, database: str, least_age: timedelta, stop: threading.Event) -> None:
+        try:
+            self._pass(database, least_age, stop)
+        except Exception as error:  # noqa: BLE001 - the next pass tries again
+            topic = f'the database "{database}"'
+            _warn(topic, f"cannot use the outbox in {topic}, retrying: {error}")
+            with suppress(Error):
                 connections[database].close()
 
-    def _pass_over(self, database: str, least_age: timedelta, stop: threading.Event) -> None:
+    def _pass(self, database: str, least_age: timedelta, stop: threading.Event) -> None:
         connection = connections[database]
         if not outbox.has_table(database):
             connection.close()
@@ -127,18 +134,29 @@ class Relay:
             tube, last = turns.popleft()
             if (self._client, tube) in PAUSES:
                 continue
-            page = self._oldest_free(database, rows.filter(tube=tube, id__lte=last), tube)
+            free = self._oldest_free(database, rows.filter(tube=tube, id__lte=last), tube)
+            has_progress = False
             try:
-                if page and self._put(database, page, WORKER_TIMEOUT_MS):
-                    turns.append((tube, last))
+                for page in _pages(free):
+                    # If another worker is faster, leave the tube to it until the next pass.
+                    if stop.is_set() or not self._put(database, page, WORKER_TIMEOUT_MS):
+                        break
+                    has_progress = True
             except CoterieError as error:
                 if isinstance(error, _REFUSALS):
                     PAUSES.add((self._client, tube), PAUSE_MS)
                 _warn(tube, f'cannot put the tasks of the outbox into "{tube}", retrying: {error}')
-        if had_rows and (report := (self._client, "report", database)) not in PAUSES:
-            if text := outbox.describe_stuck(self._config, database):
-                PAUSES.add(report, LOG_PAUSE_MS)
-                LOG.error("%s", text)
+            else:
+                if has_progress:
+                    turns.append((tube, last))
+        if had_rows:
+            self._report(database)
+
+    def _report(self, database: str) -> None:
+        name = (self._client, "report", database)
+        if name not in PAUSES and (text := outbox.describe_stuck(self._config, database)):
+            PAUSES.add(name, LOG_PAUSE_MS)
+            LOG.error("%s", text)
 
     def _oldest_free(self, database: str, candidates: Any, tube: str) -> list[Any]:
         """Return the oldest rows that are not claimed, and have no claimed row in their group."""
@@ -146,12 +164,11 @@ class Relay:
         free = candidates.filter(_is_free()).exclude(
             group__in=claimed.exclude(group="").values("group")
         )
-        return list(
-            free.order_by("id").values_list("id", "tube", "group", "key", named=True)[:ROWS_MAX]
-        )
+        oldest = free.order_by("id").values_list("id", "tube", "group", "key", named=True)
+        return list(oldest[:TURN_ROWS_MAX])
 
     def _put(self, database: str, page: list[Any], timeout_ms: int) -> bool:
-        """Put some rows of one tube, and the older rows of their groups. Return False if those are too many.
+        """Put some rows of one tube, and the older rows of their groups. Return whether any was free to be put.
 
         Raises:
             CoterieError: the tube accepts no jobs now, or the cluster is unreachable.
@@ -164,8 +181,7 @@ class Relay:
             keys += older.exclude(key__in=keys).values_list("key", flat=True)[: ROWS_MAX + 1]
             if len(keys) > len(page) + ROWS_MAX:
                 return False
-        _Claim(rows.model.objects.using(database), keys, self._client, timeout_ms).put()
-        return True
+        return _Claim(rows.model.objects.using(database), keys, self._client, timeout_ms).put()
 
 
 class _Claim:
@@ -185,7 +201,8 @@ class _Claim:
         self._unsent: set[int] = set()
         self._done: set[int] = set()
         groups_of_others = set()
-        for row in wanted.order_by("id"):
+        # With ORDER BY, PostgreSQL may scan a table that has grown since its last statistics.
+        for row in sorted(wanted, key=lambda row: row.id):
             if row.claim != token:
                 groups_of_others.add(row.group)
                 continue
@@ -193,8 +210,11 @@ class _Claim:
             if not (row.group and row.group in groups_of_others):
                 self._rows.append(row)
 
-    def put(self) -> None:
-        """Put the jobs, delete their rows, and release the others. A row without a response stays claimed."""
+    def put(self) -> bool:
+        """Put the jobs, delete their rows, and release the others. Return whether there was a row to put.
+
+        A row whose put had no response stays claimed.
+        """
         try:
             rows = [row for row in self._rows if row.claims == 1 or not self._find(row)]
             for commands in batches.split([*map(_request_of, rows)]):
@@ -204,6 +224,7 @@ class _Claim:
             self._end({"error": str(error)} if isinstance(error, _REFUSALS) else {})
             raise
         self._end({})
+        return bool(self._rows)
 
     def _end(self, changes: dict[str, str]) -> None:
         if self._done:
@@ -264,6 +285,10 @@ class _Claim:
             return self._client.call(request, timeout_ms=self._timeout_ms)
         except OSError as error:
             raise Definite(f"cannot read the access token: {error}") from error
+
+
+def _pages(rows: list[Any]) -> Iterator[list[Any]]:
+    return (rows[start : start + ROWS_MAX] for start in range(0, len(rows), ROWS_MAX))
 
 
 def _is_free() -> Any:

@@ -30,7 +30,6 @@ class Migration(migrations.Migration):
                 "indexes": [
                     models.Index(fields=["backend", "tube", "id"], name="coterie_outbox_tube"),
                     models.Index(fields=["group", "id"], name="coterie_outbox_group"),
-                    models.Index(fields=["claimed_until"], name="coterie_outbox_claimed"),
                 ],
             },
         ),
