@@ -275,6 +275,7 @@ lock: ## write the lock files again from pyproject.toml (needs uv; ARGS=--upgrad
 	$(LOCK) $(ARGS) pyproject.toml --all-extras --group test --group lint \
 		--constraint requirements/dev.lock --output-file requirements/test.lock
 	$(LOCK) $(ARGS) --group django --constraint requirements/dev.lock --output-file requirements/django.lock
+	$(LOCK) $(ARGS) --group django6 --python-version 3.12 --output-file requirements/django6.lock
 	$(LOCK) $(ARGS) --group docs --constraint requirements/dev.lock --output-file requirements/docs.lock
 	$(LOCK) $(ARGS) --group mutants --constraint requirements/dev.lock --output-file requirements/mutants.lock
 	$(LOCK) pyproject.toml --all-extras --no-deps --resolution lowest | \
@@ -327,7 +328,9 @@ $(DOCS): requirements/docs.lock $(RUNTIME)
 $(VENV)/.mutants: requirements/mutants.lock $(READY)
 # It replaces locked versions, so tests/test_installing.py makes it in another VENV.
 $(VENV)/.lowest: requirements/lowest.lock $(RUNTIME)
-$(TESTING) $(DJANGO) $(DOCS) $(VENV)/.mutants $(VENV)/.lowest:
+# So does this one, for tests/django/test_maintenance_tasks.py.
+$(VENV)/.django6: requirements/django6.lock $(RUNTIME)
+$(TESTING) $(DJANGO) $(DOCS) $(VENV)/.mutants $(VENV)/.lowest $(VENV)/.django6:
 	@echo "installing $<"
 	@$(INSTALL) && "$$@" --require-hashes --no-build-isolation --requirement $<
 	@touch $@

@@ -23,6 +23,7 @@ ALL_LOCKS = (
     "requirements/dev.lock",
     "requirements/oldest-pip.lock",
     "requirements/lowest.lock",
+    "requirements/django6.lock",
     "requirements/mutants.lock",
 )
 PIN = re.compile(r"(?P<name>[a-z0-9-]+)==(?P<version>[^ ;]+)(?P<marker> ; [^\\]+)? \\")
