@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import importlib
+import os
+import shutil
+import subprocess
+import tempfile
 from collections.abc import Callable, Iterator
 from datetime import timedelta
+from functools import partial
+from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import pytest
 
 from coterie.testing.virtual import VirtualCluster
+from jepsen.tools import debian_programs
 
 
 @pytest.fixture(scope="session")
@@ -78,3 +85,23 @@ def enqueued(make: Any, coterie: VirtualCluster) -> Callable[[], list[object]]:
     make()
     tube = coterie.client().tube("shop/default")
     return lambda: [job.body["args"][0] for job in sorted(tube.jobs(), key=lambda job: job.job)]
+
+
+@pytest.fixture(scope="module")
+def postgres() -> Iterator[str]:
+    """Run PostgreSQL, and return the folder of its socket."""
+    program = debian_programs.found("pg_ctl")
+    # It refuses to run as root, and another user may not enter the checkout or the folders of pytest.
+    user = "nobody" if os.geteuid() == 0 else None
+    with tempfile.TemporaryDirectory() as folder:
+        if user:
+            shutil.chown(folder, user)
+            if program.is_relative_to(debian_programs.TOOLS):
+                shutil.copytree(debian_programs.TOOLS / "pg_ctl", f"{folder}/pg_ctl", symlinks=True)
+                Path(folder, "bin").mkdir()
+                program = shutil.copy(program, f"{folder}/bin")
+        run = partial(subprocess.run, cwd=folder, user=user, check=True)
+        run([program, "init", "-D", "data", "-o", "-U postgres -E UTF8 --no-locale --no-sync"])
+        run([program, "start", "-D", "data", "-l", "log", "-o", f"-F -h '' -k {folder}"])
+        yield folder
+        run([program, "stop", "-D", "data", "-m", "immediate"])

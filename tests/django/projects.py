@@ -11,8 +11,10 @@ from pathlib import Path
 
 
 class Project:
-    def __init__(self, folder: Path, settings: str, urls: Sequence[str]) -> None:
-        self._folder = folder
+    def __init__(
+        self, folder: Path, settings: str, urls: Sequence[str], python: str | Path = sys.executable
+    ) -> None:
+        self._folder, self._python = folder, python
         self._variables = os.environ | {
             "COTERIE_ENDPOINTS": ",".join(urls),
             "DJANGO_SETTINGS_MODULE": settings,
@@ -38,7 +40,7 @@ class Project:
         assert process.returncode == 0
 
     def start(self, *arguments: str) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "django", *arguments]
+        command = [self._python, "-m", "django", *arguments]
         return subprocess.Popen(
             command,
             cwd=self._folder,

@@ -183,7 +183,7 @@ def test_a_late_copy_of_a_put_counts_as_success(
     shop: Any, make: Any, enqueued: Enqueued, coterie: VirtualCluster
 ) -> None:
     with crash():
-        first = [*map(shop.add.enqueue, range(3))][0]
+        first, *_ = map(shop.add.enqueue, range(3))
     coterie.client().tube("shop/default").put({"args": [0]}, key=row_of(first).get().key)
     make().relay.put_all()
     assert (enqueued(), table().count()) == ([0, 1, 2], 0)

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-import os
 import shutil
+import signal
 import subprocess
 import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import psycopg
 import pytest
 
 from coterie.testing import ProcessCluster
-from jepsen.tools import debian_programs
 from tests.django.projects import Project
 from tests.django.working import until
 
@@ -29,26 +28,6 @@ DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "USER": "pos
 ATOMIC = 'DATABASES["default"]["ATOMIC_REQUESTS"] = True\n'
 
 
-@pytest.fixture(scope="module")
-def postgres() -> Iterator[str]:
-    """Run PostgreSQL, and return the folder of its socket."""
-    program = debian_programs.found("pg_ctl")
-    # It refuses to run as root, and another user may not enter the checkout or the folders of pytest.
-    user = "nobody" if os.geteuid() == 0 else None
-    with tempfile.TemporaryDirectory() as folder:
-        if user:
-            shutil.chown(folder, user)
-            if program.is_relative_to(debian_programs.TOOLS):
-                shutil.copytree(debian_programs.TOOLS / "pg_ctl", f"{folder}/pg_ctl", symlinks=True)
-                Path(folder, "bin").mkdir()
-                program = shutil.copy(program, f"{folder}/bin")
-        run = partial(subprocess.run, cwd=folder, user=user, check=True)
-        run([program, "init", "-D", "data", "-o", "-U postgres -E UTF8 --no-locale --no-sync"])
-        run([program, "start", "-D", "data", "-l", "log", "-o", f"-F -h '' -k {folder}"])
-        yield folder
-        run([program, "stop", "-D", "data", "-m", "immediate"])
-
-
 def configure(folder: Path, postgres: str, database: str, more: str = "") -> None:
     place = f'DATABASES["default"].update(HOST="{postgres}", NAME="{database}")\n'
     (folder / f"{database}_settings.py").write_text(SETTINGS + place + more)
@@ -60,14 +39,15 @@ def folder(postgres: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("wagtail")
     subprocess.run([Path(sys.executable).with_name("wagtail"), "start", "cms", folder], check=True)
     shutil.copy(Path(__file__).with_name("wagtail_editor.py"), folder)
-    configure(folder, postgres, "template1", "del TASKS")
+    configure(folder, postgres, "template1")
     Project(folder, "template1_settings", ()).manage("migrate")
     return folder
 
 
 class Site(Project):
-    def __init__(self, folder: Path, settings: str, cluster: ProcessCluster) -> None:
+    def __init__(self, folder: Path, settings: str, cluster: ProcessCluster, database: Any) -> None:
         super().__init__(folder, settings, cluster.urls)
+        self.database = database
         self.tube = cluster.client().tube("default")
 
     def publish(self, word: str, during_request: Callable[[int], object] = lambda _: None) -> None:
@@ -80,7 +60,12 @@ class Site(Project):
         assert editor.returncode == 0
         self.wait_for_tasks()
 
+    def count_rows(self, where: str = "true") -> int:
+        query = f"SELECT count(*) FROM coterie_outbox WHERE {where}"
+        return int(*self.database.execute(query).fetchone())
+
     def wait_for_tasks(self, *_: object) -> None:
+        until(lambda: not self.count_rows())
         until(lambda: not self.tube.jobs(state=["ready", "reserved", "retrying", "delayed"]))
 
     def search(self, word: str) -> int:
@@ -101,10 +86,13 @@ def site(
     with psycopg.connect(host=postgres, user="postgres", autocommit=True) as connection:
         connection.execute(f"CREATE DATABASE {database}")
     configure(folder, postgres, database, settings)
-    site = Site(folder, f"{database}_settings", coterie_fresh_cluster)
-    # The default. In parallel, two tasks of Wagtail for one page could overwrite each other.
-    with site.worker("--concurrency", "1"):
-        yield site
+    with psycopg.connect(
+        host=postgres, user="postgres", dbname=database, autocommit=True
+    ) as tables:
+        site = Site(folder, f"{database}_settings", coterie_fresh_cluster, tables)
+        # The default. In parallel, two tasks of Wagtail for one page could overwrite each other.
+        with site.worker("--concurrency", "1"):
+            yield site
 
 
 @pytest.mark.parametrize("settings", ["", ATOMIC], ids=["default", "atomic_requests"])
@@ -115,6 +103,37 @@ def test_the_search_finds_every_page(site: Site, coterie_fresh_cluster: ProcessC
     assert len(coterie_fresh_cluster.running) == 2
     assert (site.search("apple"), site.search("pear")) == (0, PAGES)
     assert site.tube.failures() == []
+
+
+@pytest.mark.parametrize("settings", [""], ids=["default"])
+def test_the_search_finds_every_page_after_an_outage_and_a_crash(
+    site: Site, coterie_fresh_cluster: ProcessCluster
+) -> None:
+    cluster = coterie_fresh_cluster
+    # The editor asserts that each request succeeds, and then waits.
+    code = f"import wagtail_editor; wagtail_editor.publish('Apple', {PAGES}); input('done\\n')"
+    with site.start("shell", "-v", "0", "-c", code) as editor:
+        for number, line in enumerate(editor.stdout):
+            if number == 2:
+                cluster.kill(cluster.running[0])
+                cluster.kill(cluster.running[0])
+            if line == "done\n":
+                editor.kill()
+            else:
+                print(file=editor.stdin, flush=True)
+    assert editor.returncode == -signal.SIGKILL
+    for age in ("20 s", "40 s", "60 s"):
+        until(partial(site.count_rows, f"created_at < now() - interval '{age}'"))
+    with site.start("check", "--database", "default", "--fail-level", "WARNING") as check:
+        assert check.wait() == 1
+    assert site.search("apple") < PAGES
+    cluster.restart()
+    # A task that was running at the start of the outage may have to wait for its TTR of a minute.
+    for job in site.tube.jobs(state="reserved"):
+        site.tube.job(job.job, wait="3m")
+    site.wait_for_tasks()
+    assert (site.search("apple"), site.tube.failures()) == (PAGES, [])
+    site.manage("check", "--database", "default", "--fail-level", "WARNING")
 
 
 @pytest.mark.parametrize(
