@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 from asgiref.sync import async_to_sync
 from django import test
-from django.db import transaction
+from django.db import connection, transaction
 from django.db.transaction import atomic, on_commit
 
 from coterie import Client
@@ -132,7 +132,7 @@ def test_a_task_that_was_rolled_back_has_no_result(
 
 def test_a_savepoint_by_hand_drops_its_task(shop: Any, enqueued: Enqueued) -> None:
     with atomic():
-        savepoint = transaction.savepoint()
+        savepoint = connection.savepoint()
         shop.add.enqueue(1)
         transaction.savepoint_rollback(savepoint)
         shop.add.enqueue(2)

@@ -202,7 +202,7 @@ def add(backend: Any, job: KeyedJob, request: Request, result: Any) -> None:
     earlier = _THREAD.unwritten.get((row.tube, row.group)) if row.group and transactions else None
     if (
         others
-        or (earlier and earlier.row.id is None)
+        or (earlier and earlier.database is None)
         or database not in allowed
         or not has_table(database)
     ):
@@ -210,7 +210,7 @@ def add(backend: Any, job: KeyedJob, request: Request, result: Any) -> None:
         _THREAD.unwritten.setdefault((row.tube, row.group), task)
         _write_after_commits(task, transactions, allowed[0])
         return
-    row.save(using=database)
+    task.write(database)
     if transactions or connections[database].get_autocommit():
         _THREAD.pending[result.id] = task
         connections[database].on_commit(task.finish)
@@ -221,23 +221,29 @@ def add(backend: Any, job: KeyedJob, request: Request, result: Any) -> None:
 
 @dataclass
 class _Pending:
-    """A task between its enqueue and the end of its callbacks."""
+    """A task between its enqueue and the end of its callbacks. `database` is None until its row is written."""
 
     backend: Any
     row: Any
     result: Any
+    database: str | None = None
     is_announced: bool = False
+
+    def write(self, database: str) -> None:
+        """Insert the row."""
+        self.row.save(using=database)
+        self.database = database
 
     def finish(self) -> None:
         """Put the jobs of all written rows, so that the first callback of a commit puts them together."""
-        if self.row.id is None or self.is_announced:
+        if self.database is None or self.is_announced:
             return
         pending = _THREAD.pending
         if self.result.id in pending:
             by_table: defaultdict[tuple[Any, str], list[Any]] = defaultdict(list)
             for id, task in list(pending.items()):
-                if task.row.id is not None:
-                    by_table[task.backend, task.row._state.db].append(pending.pop(id).row)
+                if task.database is not None:
+                    by_table[task.backend, task.database].append(pending.pop(id).row)
             for (backend, database), rows in by_table.items():
                 backend.relay.put_new(database, rows)
         self.announce()
@@ -264,7 +270,7 @@ class _Write:
             return
         result = self.task.result
         try:
-            self.task.row.save(using=self.main)
+            self.task.write(self.main)
         except Exception:  # noqa: BLE001 - the caller's transaction is committed
             # The arguments may be private, so they are not in the message.
             extra = {"task_args": result.args, "task_kwargs": result.kwargs}
