@@ -150,9 +150,15 @@ def test_a_worker_exits_by_itself_or_is_reloaded(
     settings = SETTINGS + 'del OPTIONS["SCHEDULES"]'
     release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS)
     tube, log = coterie_fresh_cluster.client().tube("default"), tmp_path / "ann.log"
-    release.shell("for n in (1, -1, 2, -2, 3): book.enqueue('ann', n)")
+    release.shell("for n in (1, -1, 2, -2): book.enqueue('ann', n)")
     release.manage("coterie_worker", "--max-tasks", "2", "--concurrency", "4")
     assert (log.read_text().split(), tube.show().failed) == (["1"], 1)
+    # Django skips the put after a callback that raises, so this task stays in the outbox.
+    release.shell(
+        "from contextlib import suppress; from django.db import transaction\n"
+        "with suppress(ZeroDivisionError), transaction.atomic():\n"
+        "    transaction.on_commit(lambda: 1 / 0); book.enqueue('ann', 3)"
+    )
     release.manage("coterie_worker", "--batch", "--concurrency", "4")
     assert (log.read_text().split(), tube.show().failed) == (["1", "2", "3"], 2)
 

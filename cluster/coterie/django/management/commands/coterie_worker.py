@@ -50,6 +50,9 @@ class Command(BackendCommand):
         BackendDeclarations(backend.config, backend.client).create_missing()
         self.stdout.write(f"Running the tasks of: {', '.join(queues)}")
         self.stdout.flush()
+        if options["batch"]:
+            # The worker could end before the relay has looked.
+            backend.relay.put_all()
         code = 1
         try:
             with backend.relay.running():
