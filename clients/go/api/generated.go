@@ -1476,8 +1476,9 @@ func (o DeleteJobs) Request() (Request, *JobsDeleted) {
 // immediately or later.
 //
 // The attempt counts as failed only if there is an `error`. Then the job is given up if too many have
-// failed. From its fourth release without a delay or an error on, the job is delayed for a second. It
-// then also loses its place, unless its group is ordered.
+// failed. From its fourth release without a delay or an error on, the job is delayed for a second. If
+// it is delayed without an error, and was released before, it loses its place, unless its group is
+// ordered.
 type ReleaseJob struct {
 	Job int64 `json:"-"`
 	// optional; see [Request]

@@ -1430,7 +1430,7 @@ export type RefusedJob = {
   job: number;
   code: string;
 };
-/** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. Then the job is given up if too many have failed. From its fourth release without a delay or an error on, the job is delayed for a second. It then also loses its place, unless its group is ordered. */
+/** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. Then the job is given up if too many have failed. From its fourth release without a delay or an error on, the job is delayed for a second. If it is delayed without an error, and was released before, it loses its place, unless its group is ordered. */
 export type ReleaseJobBody = {
   /** fencing token of the grant */
   token: number;

@@ -622,7 +622,7 @@ class ReleaseJobBody(Body, frozen=True):
 
     The attempt counts as failed only if there is an `error`. Then the job is given up if too many have
     failed. From its fourth release without a delay or an error on, the job is delayed for a second.
-    It then also loses its place, unless its group is ordered.
+    If it is delayed without an error, and was released before, it loses its place, unless its group is ordered.
     """
 
     token: Token

@@ -956,8 +956,10 @@ class JobModel(JobTables):
             job.quick_releases += 1
             if job.quick_releases > limits.QUICK_RELEASES_MAX:
                 job.delay_ms, date_ms = limits.QUICK_RELEASE_DELAY_MS, None
-                if job.group is None or self.tubes[job.tube].settings.group_limit != 1:
-                    job.place_ms = self.place_now()
+        is_postponed = job.delay_ms and not (command.error or job.is_front)
+        is_ordered = job.group is not None and self.tubes[job.tube].settings.group_limit == 1
+        if is_postponed and job.releases > 1 and not is_ordered:
+            job.place_ms = self.place_now()
         (self.after_failure if command.error else self.enqueue)(job, job.delay_ms, date_ms)
 
     def backoff_ms(self, job: ModelJob) -> int:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from coterie.api.jobs import (
@@ -197,6 +199,30 @@ def test_slow_jobs_that_are_always_released_let_others_run(
             clocks.at(1_200 * number)
             drive.one(ReleaseJob(job.job, job.token))
     assert len(reached) == expected
+
+
+@pytest.mark.parametrize(
+    ("error", "group_limit", "is_front", "expected"),
+    [
+        (None, None, False, [1, 1, 2]),
+        (FAILURE, None, False, [1, 1, 1]),
+        (None, 1, False, [1, 1, 1]),
+        (None, None, True, [1, 1, 1]),
+    ],
+)
+def test_a_job_that_is_postponed_again_goes_behind_the_ready_ones(
+    clocks: Clocks, error: Any, group_limit: int | None, is_front: bool, expected: object
+) -> None:
+    """Otherwise, a few thousand jobs that an old worker cannot run would starve all jobs behind them."""
+    drive, reached = clocks.drive, []
+    drive.ask(SetTube("mail", group_limit), put(group="g"), put(group="g"))
+    for number in range(1, 4):
+        clocks.at(1_000 * number)
+        set_clock(clocks, 0)
+        [job] = taken(drive, is_front=is_front)
+        reached.append(job.job)
+        drive.one(ReleaseJob(job.job, job.token, delay_ms=1, error=error))
+    assert reached == expected
 
 
 def test_workers_of_the_fronts_can_always_release_at_once(clocks: Clocks) -> None:

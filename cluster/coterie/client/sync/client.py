@@ -2377,7 +2377,8 @@ class Job(JobMixin, SyncAttempt):
 
         Args:
             delay: time until the job is ready again; by default, the backoff after an error, else 0. From the
-                fourth release without a delay or an error on, it is a second, and the job loses its place.
+                fourth release without a delay or an error on, it is a second. A job that is delayed without
+                an error, and was released before, goes behind the jobs that are ready.
             at: the time when the job is ready again, instead of `delay`.
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.

@@ -338,6 +338,9 @@ class Jobs(WallTimePrimitive):
             if job.counters.quick_releases > limits.QUICK_RELEASES_MAX:
                 delay_ms, at_ms = limits.QUICK_RELEASE_DELAY_MS, None
                 store.order.send_back(job)
+        elif job.counters.releases > 1 and not reservation.is_front:
+            # Many postponed jobs would starve the jobs behind them. The first release may be that of a stop.
+            store.order.send_back(job)
         job.delay_ms = delay_ms
         if command.error is None:
             store.report(job, reservation, "released")
