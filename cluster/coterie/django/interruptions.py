@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any
@@ -15,6 +12,7 @@ from asgiref.sync import async_to_sync
 from django.db import Error, connections
 
 from coterie.client.leases.holds import Hold
+from coterie.client.workers.interruptions import exit_on_interrupt, on_interrupt
 from coterie.client.workers.offloading import follow_threads
 
 
@@ -33,13 +31,13 @@ def call_task(hold: Hold, task: Any, /, *args: object, **kwargs: object) -> obje
         current = asyncio.current_task()
         assert current is not None
         follow_threads(current.get_loop())
-        with _on_interrupt(hold, partial(current.get_loop().call_soon_threadsafe, current.cancel)):
+        with on_interrupt(hold, partial(current.get_loop().call_soon_threadsafe, current.cancel)):
             return await task.acall(*args, **kwargs)
 
     try:
         if iscoroutinefunction(task.func):
             return async_to_sync(call_async)()
-        with _on_interrupt(hold, partial(_raise_exit_in, threading.get_ident())):
+        with exit_on_interrupt(hold):
             return task.call(*args, **kwargs)
     except BaseException as error:
         if hold.interruption is None:
@@ -61,28 +59,3 @@ def _discard_connections() -> None:
         del connections[connection.alias]
         with suppress(Error):
             connection.close()
-
-
-@contextmanager
-def _on_interrupt(hold: Hold, interrupt: Callable[[], object]) -> Iterator[None]:
-    """Call `interrupt` if the hold is interrupted during the block; raise `LockLost` if it was before."""
-    # Keeps the thread in the block during the interruption, which must not reach the code after it.
-    leaving = threading.Lock()
-    is_inside = True
-
-    def interrupt_if_inside() -> None:
-        with leaving:
-            if is_inside:
-                interrupt()
-
-    try:
-        hold.on_interrupt.append(interrupt_if_inside)
-        hold.current()
-        yield
-    finally:
-        with leaving:
-            is_inside = False
-
-
-def _raise_exit_in(thread: int) -> None:
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(SystemExit))

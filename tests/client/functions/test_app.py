@@ -7,8 +7,12 @@ import logging
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
+from dataclasses import dataclass
 from datetime import timedelta
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +33,11 @@ def burst(app: App, *tubes: str, concurrency: int = 1) -> None:
 
 
 def nothing() -> None: ...
+
+
+@dataclass
+class Refund:
+    amount: Decimal
 
 
 def test_a_job_is_an_ordinary_one(coterie: VirtualCluster) -> None:
@@ -87,7 +96,7 @@ def test_a_function_can_end_its_job(coterie: VirtualCluster) -> None:
 
     @app.job
     def give_up() -> None:
-        app.current_job().fail(error=ValueError("no such user"))  # type: ignore[union-attr]
+        app.current_job().fail(error=ValueError("no such user"))
 
     put = give_up.put()
     burst(app)
@@ -169,8 +178,40 @@ def test_a_function_that_a_job_cannot_call_is_refused() -> None:
         app.job(cron="@daily")(lambda day: None)
     with pytest.raises(TypeError, match="name each option"):
         app.job("mail")  # type: ignore[call-overload]
-    with pytest.raises(ValueError, match="has no function"):
-        app.worker()
+
+
+def test_an_app_whose_modules_were_not_imported_is_refused() -> None:
+    apply(version(report={"cron": "@daily"}))
+    for use in (App.worker, apply):
+        with pytest.raises(ValueError, match="has no function"):
+            use(App("shop"))
+
+
+def test_jobs_share_no_context_variables() -> None:
+    """With a context of Flask from the import, they would share one transaction."""
+    app, session, seen = App("shop"), ContextVar("session", default="none"), []
+
+    @app.job
+    def plain() -> None:
+        seen.append(session.get())
+        session.set("of a job")
+
+    @app.job
+    async def coroutine() -> None:
+        plain()
+
+    session.set("of the import")
+    for each in (plain, coroutine, plain):
+        each.put()
+    burst(app)
+    assert seen == ["none"] * 3
+
+
+def test_a_result_is_converted_like_an_argument() -> None:
+    app = App("shop")
+    put = app.job(keep="1h")(lambda: Refund(Decimal("1.50"))).put()
+    burst(app)
+    assert app.client.tube("shop").job(put.job).result == {"amount": "1.50"}
 
 
 @pytest.mark.long
@@ -186,6 +227,8 @@ def test_a_type_checker_finds_wrong_arguments(tmp_path: Path) -> None:
         "    await welcome.using(delay='1h').aput(user_id='7')  # wrong",
         "    clean_up.put(1)  # wrong",
         "    number: int = welcome(7)  # wrong",
+        "    job: coterie.AsyncJob = app.current_job()",
+        "    job.release()  # wrong",
     ]
     (tmp_path / "shop.py").write_text("\n".join(lines))
     command = [sys.executable, "-m", "mypy", "--no-error-summary", str(tmp_path / "shop.py")]
@@ -256,17 +299,38 @@ async def test_a_burst_waits_for_the_rate(coterie: VirtualCluster) -> None:
     assert tube.show().deletes == 2
 
 
-def test_a_coroutine_is_cancelled_at_its_time_limit() -> None:
+async def hang() -> None:
+    await asyncio.Future()
+
+
+def spin() -> None:
+    while True:
+        time.sleep(0.001)
+
+
+@pytest.mark.parametrize("function", [hang, spin])
+def test_a_function_is_interrupted_at_its_time_limit(function: Any) -> None:
     app = App("shop")
-
-    @app.job(max_run_time="1ms")
-    async def hang() -> None:
-        await asyncio.Future()
-
-    put = hang.put()
+    put = app.job(max_run_time="1ms")(function).put()
     burst(app)
     error = app.client.tube("shop").job(put.job).last_error
     assert error is not None and error.type == "TimeoutError"
+
+
+async def test_a_stop_interrupts_a_plain_function_without_a_failure(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    app = App("shop")
+
+    @app.job
+    def endless() -> None:
+        worker.stop(grace=0)
+        spin()
+
+    put, worker = endless.put(), app.worker()
+    await asyncio.to_thread(worker.run)
+    await until(lambda: app.client.tube("shop").show().ready)
+    assert (app.client.tube("shop").job(put.job).failures, caplog.text) == (0, "")
 
 
 # Deployments.
@@ -279,6 +343,7 @@ def test_a_coroutine_is_cancelled_at_its_time_limit() -> None:
         (None, {"order": 1}, "it has no name"),
         ("ship", {"order": 1, "express": True}, "unexpected keyword argument 'express'"),
         ("ship", {"order": "A-1"}, 'invalid argument "order"'),
+        ("ship", {"order": 1, "refunds": [{"amount": "1", "dry_run": True}]}, 'field "dry_run"'),
         ("ship", {}, "missing a required argument"),
         ("ship", [1], "expected a JSON object"),
     ],
@@ -289,7 +354,7 @@ def test_a_job_of_another_version_waits_and_is_reported(
     old, tube = App("shop"), coterie.client().tube("shop")
 
     @old.job
-    def ship(order: int) -> None: ...
+    def ship(order: int, refunds: tuple[Refund, ...] = ()) -> None: ...
 
     put = tube.put(body, name=name, max_failures=1)
     delays_s = []
@@ -339,7 +404,7 @@ def test_a_schedule_runs_its_function(coterie: VirtualCluster) -> None:
 
     @app.job(cron="0 3 * * *", timezone="Europe/Berlin", tube="night")
     async def clean_up(days: int = 30) -> None:
-        runs.append((days, app.current_job().due_at))  # type: ignore[union-attr]
+        runs.append((days, app.current_job().due_at))
 
     midnight = coterie.wall
     burst(app)

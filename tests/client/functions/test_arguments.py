@@ -9,7 +9,7 @@ from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
-from uuid import UUID
+from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -105,13 +105,14 @@ def test_values_that_fit_their_annotation_may_change_their_class() -> None:
         (UNANNOTATED, object(), "JSON does not support object; pass its id"),
         # JSON would change these without an error.
         (UNANNOTATED, ID, "would get '0000.* instead of UUID"),
+        (bytes, "abcd", "would get"),
         (str, NOON, "would get"),
         (dict, {"at": [NOON]}, "would get"),
         (dict, {1: "a"}, "would get"),
         (UNANNOTATED, {1, 2}, "would get"),
         (UNANNOTATED, Line(ID, Decimal(1)), "would get"),
         (float | None, float("nan"), "would get None"),
-        (Line, GiftLine(ID, Decimal(1), greeting="for Ann"), "would get"),
+        (Line, GiftLine(ID, Decimal(1), greeting="for Ann"), 'unknown field "greeting"'),
         (Line, Line(ID, Decimal(1), note=NOON), "would get"),
     ],
 )
@@ -137,6 +138,28 @@ def test_a_model_of_pydantic_arrives_unless_it_has_a_secret() -> None:
         arrival_of(Order, Order(orderId=ID, password=SecretStr("open sesame")))
     with pytest.raises(TypeError, match="orderId"):
         arrival_of(Order, {})
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("coterie")
+def test_the_unset_fields_of_a_model_stay_unset() -> None:
+    """A job for a PATCH would erase them."""
+    from pydantic import BaseModel, Field
+
+    class Patch(BaseModel):
+        name: str | None = None
+        email: str | None = None
+        parts: list[Patch] = Field(default_factory=list)
+
+    class Event(BaseModel):
+        id: UUID = Field(default_factory=uuid4)
+
+    changes = {"name": None, "parts": [{"email": "ann@example.com"}]}
+    arrived: Any = arrival_of(Patch, Patch(**changes))
+    assert arrived.model_dump(exclude_unset=True) == changes
+    assert arrival_of(Event, event := Event()) == event
+    with pytest.raises(TypeError, match='unknown field "phone"'):
+        arrival_of(Patch, {"parts": [{"phone": "1"}]})
 
 
 def test_the_body_has_the_given_arguments_by_name(coterie: VirtualCluster) -> None:

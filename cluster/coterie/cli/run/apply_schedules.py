@@ -36,6 +36,10 @@ def command(target: str, dry_run: bool, endpoints: tuple[str, ...]) -> None:
 
     if not isinstance(app := imported(target, endpoints), App):
         raise click.UsageError(f"{target} is a {type(app).__name__}; expected a coterie.App")
+    try:
+        declarations = declarations_of(app, app.client)
+    except ValueError as error:
+        raise click.UsageError(str(error)) from None
     with exits.on_error("coterie schedules apply"):
-        for line in apply_and_describe(declarations_of(app, app.client), dry_run=dry_run):
+        for line in apply_and_describe(declarations, dry_run=dry_run):
             click.echo(line)

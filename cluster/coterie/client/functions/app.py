@@ -27,10 +27,10 @@ from coterie.api.schema.durations import Length
 from coterie.client.functions.declarations import Declarations
 from coterie.client.functions.definitions import Definition, JobOptions, Timing, checked_name
 from coterie.client.functions.dispatch import CURRENT_JOB, worker_for
-from coterie.client.jobs import AsyncJob, AsyncTube
+from coterie.client.jobs import AsyncTube
 from coterie.client.objects import Moment
 from coterie.client.rpc.responses import JobPut
-from coterie.client.sync.client import Client, Job, Worker
+from coterie.client.sync.client import Client, Worker
 from coterie.client.sync.mixins import inner_of, run_with, run_with_async
 from coterie.client.workers.worker import before_run, limit_work
 
@@ -166,8 +166,8 @@ class App:
             max_failures: failed attempts after which a job is given up; by default, as set for the tube, or 25.
             retry_delay: backoff after the first error; it doubles with each one. By default, as set for the tube, or 1 s.
             retry_delay_max: longest backoff; by default, as set for the tube, or an hour.
-            max_run_time: an attempt that takes longer has failed. A coroutine is then cancelled. In a plain
-                function, `ensure_held()` of the current job raises; if it still runs a minute later, the worker ends.
+            max_run_time: an attempt that takes longer is interrupted, and has failed. A coroutine is cancelled, and a
+                plain function gets `SystemExit`. If the function is still blocked a minute later, the worker ends.
             cron: also run it on this schedule, such as "0 3 * * *". It must need no arguments.
             timezone: the time zone of `cron`; by default, UTC.
             every: an interval instead of `cron`, such as "5m".
@@ -202,10 +202,11 @@ class App:
 
         return define if function is None else define(function)
 
-    def current_job(self) -> Job | AsyncJob | None:
+    def current_job(self) -> Any:
         """Return the job that the calling function works on; None outside of a worker.
 
-        It has `attempt`, `created_at`, `due_at` and the fencing `token`. In a coroutine function, it is an `AsyncJob`.
+        It has `attempt`, `created_at`, `due_at` and the fencing `token`. It is a `Job` in a plain function, and
+        an `AsyncJob` in a coroutine function. A type checker cannot know which, so annotate your variable.
 
         Examples:
             >>> app = App("shop")
@@ -227,6 +228,7 @@ class App:
         """Return a worker for the functions, as `coterie worker` runs it. Its `run` first creates the missing schedules.
 
         Plain functions run in threads. All coroutines run in one event loop, which is not that of the caller.
+        Each job starts with empty context variables, as a new thread does.
 
         Args:
             tubes: by default, the tube of the app and those of all its functions.
@@ -247,6 +249,7 @@ class App:
             >>> app.worker(max_jobs=1).run()
             welcome 7
         """
+        _check_functions(self)
         # Its own client, so that a coroutine in its event loop can still use the blocking `put`.
         client = self._cluster.new_client()
         worker = worker_for(client, self.name, self._definitions, tubes, concurrency)
@@ -257,9 +260,18 @@ class App:
 
 
 def declarations_of(app: App, client: Client) -> Declarations:
-    """Return the schedules of an app."""
+    """Return the schedules of an app, or raise `ValueError` if it has no function."""
+    # It would seem that all schedules were removed.
+    _check_functions(app)
     schedules = {name: each.schedule for name, each in app._definitions.items() if each.schedule}
     return Declarations(client, app.name, schedules, "coterie schedules apply")
+
+
+def _check_functions(app: App) -> None:
+    if not app._definitions:
+        raise ValueError(
+            f'the app "{app.name}" has no function; import the modules that use @app.job'
+        )
 
 
 class JobFunction(Generic[P, R]):

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
+from itertools import starmap
 from pathlib import PurePath
 from types import SimpleNamespace
 from typing import Any
@@ -98,9 +99,15 @@ class Arguments:
 
     def _decode(self, name: str, text: bytes | msgspec.Raw) -> object:
         try:
-            return self._decoders[name if name in self._decoders else self._others].decode(text)
+            value = self._decoders[name if name in self._decoders else self._others].decode(text)
         except msgspec.ValidationError as error:
             raise self._invalid(name, error) from None
+        # Classes ignore unknown members, so an old worker would run the job without a new field.
+        if b"{" in bytes(text) and (
+            lost := _lost_member(msgspec.json.decode(text), json_of(value))
+        ):
+            raise self._invalid(name, f'unknown field "{lost}"')
+        return value
 
     def _invalid(self, name: str, problem: object) -> TypeError:
         return TypeError(f'{self._name}: invalid argument "{name}": {problem}')
@@ -126,6 +133,23 @@ class Arguments:
         return decoders
 
 
+def json_of(value: object) -> Any:
+    """Return an argument or a result as a JSON value, or raise `TypeError` or `ValueError`."""
+    return msgspec.json.decode(msgspec.json.encode(value, enc_hook=_encode_other))
+
+
+def _lost_member(sent: Any, kept: Any) -> str | None:
+    """Return the name of a member, at any depth, that only the first of two JSON values has."""
+    pairs: Iterable[tuple[Any, Any]] = ()
+    if isinstance(sent, dict) and isinstance(kept, dict):
+        if lost := sent.keys() - kept.keys():
+            return str(min(lost))
+        pairs = ((value, kept[name]) for name, value in sent.items())
+    elif isinstance(sent, list) and isinstance(kept, list):
+        pairs = zip(sent, kept, strict=False)
+    return next(filter(None, starmap(_lost_member, pairs)), None)
+
+
 def _is_model(kind: object) -> bool:
     """Return whether a class is a model of pydantic, which Coterie does not import."""
     return hasattr(kind, "model_validate_json")
@@ -134,7 +158,8 @@ def _is_model(kind: object) -> bool:
 def _encode_other(value: Any) -> object:
     """Return the JSON value of an object that msgspec does not support."""
     if _is_model(type(value)):
-        return msgspec.Raw(value.model_dump_json(by_alias=True, round_trip=True))
+        text = value.model_dump_json(by_alias=True, round_trip=True, exclude=_unset_in(value))
+        return msgspec.Raw(text)
     if isinstance(value, PurePath):
         return str(value)
     # Subclasses, such as rendered templates and the floats of NumPy.
@@ -143,6 +168,26 @@ def _encode_other(value: Any) -> object:
     if isinstance(value, float):
         return float(value)
     raise TypeError(f"JSON does not support {type(value).__name__}; pass its id, or a dataclass")
+
+
+def _unset_in(value: Any) -> dict[Any, Any]:
+    """Return the fields of the models in a value that must arrive as unset, in the form of pydantic's `exclude`.
+
+    Not `exclude_unset`, with which a worker would make another value for a default such as `uuid4`.
+    """
+    if _is_model(kind := type(value)):
+        unset = {
+            name: True
+            for name, field in kind.model_fields.items()
+            if name not in value.model_fields_set
+            and getattr(value, name)
+            in ((field.default,) if field.default_factory is None else ([], {}, set()))
+        }
+        return _unset_in(vars(value)) | unset
+    if isinstance(value, list | tuple):
+        value = dict(enumerate(value))
+    members = value.items() if isinstance(value, dict) else ()
+    return {key: unset for key, each in members if (unset := _unset_in(each))}
 
 
 def _decode_other(kind: Any, value: Any) -> object:
@@ -177,4 +222,7 @@ def _is_changed(sent: Any, arrived: Any) -> bool:
     if arrived is None:
         # Such as a number that is not finite.
         return sent is not None
+    if isinstance(arrived, bytes):
+        # Text is read as base64.
+        return isinstance(sent, str)
     return isinstance(arrived, str) and not isinstance(sent, str)

@@ -9,16 +9,20 @@ from __future__ import annotations
 import inspect
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 
 from coterie.api.schema.durations import roughly
+from coterie.client.functions.arguments import json_of
 from coterie.client.functions.definitions import Definition
 from coterie.client.jobs import AsyncJob
+from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
 from coterie.client.sync.client import Client, Job, Worker
 from coterie.client.sync.mixins import handle_for, inner_of
 from coterie.client.workers.attempts import use_time_limits
 from coterie.client.workers.calls import Handler
+from coterie.client.workers.interruptions import exit_on_interrupt
 from coterie.client.workers.worker import use_handlers
 
 # The delay doubles, so that unknown jobs soon leave the workers and the rate of their tube to the others.
@@ -39,8 +43,6 @@ def worker_for(
     concurrency: int,
 ) -> Worker:
     """Return a worker for some functions. The arguments and the errors are those of `App.worker`."""
-    if not definitions:
-        raise ValueError(f'the app "{app}" has no function; import the modules that use @app.job')
     for each in definitions.values():
         each.arguments.check_annotations()
     known = sorted({app, *(each.tube for each in definitions.values())})
@@ -88,13 +90,23 @@ class _Dispatcher:
 
         async def call_coroutine(job: AsyncJob) -> object:
             CURRENT_JOB.set(job)
-            return await function(**arguments)
+            return _result_for(job, await function(**arguments))
 
         def call_in_thread(job: AsyncJob) -> object:
             CURRENT_JOB.set(handle_for(Job, job, self._client))
-            return function(**arguments)
+            hold = hold_of(job)
+            try:
+                with exit_on_interrupt(hold):
+                    return _result_for(job, function(**arguments))
+            except SystemExit as error:
+                if hold.interruption is None:
+                    raise
+                raise hold.loss() from error
 
-        return call_coroutine if inspect.iscoroutinefunction(function) else call_in_thread
+        handler = call_coroutine if inspect.iscoroutinefunction(function) else call_in_thread
+        # Some errors name the handler.
+        handler.__qualname__ = found.path
+        return handler
 
     def _report(self, job: AsyncJob, problem: object) -> None:
         if (now_ms := self._client.clock()) - self._reported_since_ms >= REPORT_EVERY_MS:
@@ -106,6 +118,14 @@ class _Dispatcher:
             level = logging.ERROR if delay_ms == UNKNOWN_DELAY_MS_MAX else logging.WARNING
             text = "%s waits for a worker of another version, and is tried again in %s: %s"
             LOG.log(level, text, job, roughly(delay_ms), problem)
+
+
+def _result_for(job: AsyncJob, result: object) -> object:
+    """Convert a return value like an argument. The worker logs one that it cannot store."""
+    if job.is_kept and not isinstance(result, bytes):
+        with suppress(TypeError, ValueError):
+            return json_of(result)
+    return result
 
 
 def _postpone(job: Job) -> None:
