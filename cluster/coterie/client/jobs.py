@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import cache, partial
 from itertools import repeat
@@ -826,18 +826,21 @@ async def reserve(
     limit: int = 1,
     on_state: OnState | None = None,
     deletes: DeleteBatcher | None = None,
+    undo: Callable[[ApiRequest[Reserved]], Coroutine[Any, Any, None]] | None = None,
 ) -> list[AsyncJob]:
     """Reserve up to `limit` jobs of several tubes. The list is empty if there was none within `wait`.
 
     Args:
         deletes: deletes the jobs when they are done; by default, each job sends its own request.
+        undo: runs in the background if the outcome is unknown; by default, `release_unknown` for a few seconds.
     """
     check_callbacks(on_state=on_state)
     request = operations.reserve_from_tubes(
         tubes=list(tubes), limit=limit, wait_ms=wait_ms_of(wait), worker=worker_name()
     )
+    undo = undo or partial(release_unknown, connection, RELEASE_TIMEOUT_MS / 1_000)
     try:
-        response = await connection.long_poll(request, undo=partial(_release_unknown, connection))
+        response = await connection.long_poll(request, undo=undo)
     except (Withdrawn, GrantEnded):
         return []
     reserved = request.decode(response).jobs
@@ -886,10 +889,12 @@ async def _renewed(connection: Connection, reserved: Reservation) -> Lease | Non
     return _lease(renewal.expires_in_ms, renewal.sent_ms)
 
 
-async def _release_unknown(connection: Connection, request: ApiRequest[Reserved]) -> None:
-    """Release the jobs of an abandoned reserve request, whose outcome is unknown."""
+async def release_unknown(
+    connection: Connection, timeout_s: float | None, request: ApiRequest[Reserved]
+) -> None:
+    """Release the jobs of an abandoned reserve request, if its outcome is found within the timeout."""
     try:
-        async with asyncio.timeout(RELEASE_TIMEOUT_MS / 1_000):
+        async with asyncio.timeout(timeout_s):
             response = await connection.outcome(request)
             jobs = [] if response is None else request.decode(response).jobs
     except (TimeoutError, CoterieError, ClientClosed):

@@ -20,6 +20,7 @@ import pytest
 
 from coterie import App, AsyncJob, Job
 from coterie.client.functions.app import declarations_of
+from coterie.client.rpc.connection import Connection
 from coterie.errors import DuplicateKey, Timeout
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.docs.pages import ROOT
@@ -297,6 +298,25 @@ async def test_a_burst_waits_for_the_rate(coterie: VirtualCluster) -> None:
         coterie.advance("61s")
         await until(running.done)
     assert tube.show().deletes == 2
+
+
+@pytest.mark.long  # The outage lasts for 8 s.
+def test_a_job_whose_reservation_was_lost_in_an_outage_does_not_wait_for_its_ttr(
+    coterie: VirtualCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app = App("shop")
+    put = app.job(keep="1h")(nothing).put()
+
+    async def begin_outage(*arguments: Any) -> Any:
+        coterie.fail_next("no_leader", times=80, on="/reserve")
+        return await find_outcome(*arguments)
+
+    find_outcome = Connection.outcome
+    monkeypatch.setattr(Connection, "outcome", begin_outage)
+    coterie.lose_next(on="/reserve")
+    burst(app)
+    job = app.client.tube("shop").job(put.job)
+    assert (job.state, job.failures) == ("done", 0)
 
 
 async def hang() -> None:
