@@ -15,6 +15,8 @@ from coterie.client.workers.signals import on_signals
 
 _CHILD_VARIABLE = "COTERIE_RELOADED"
 _CHECK_MS = 200
+# How long the jobs in progress may delay a restart.
+_GRACE_S = 2.0
 
 
 def is_reloaded() -> bool:
@@ -61,8 +63,7 @@ def reload_on_changes() -> None:
                     _say(
                         f"{os.path.relpath(min(path for _, path in changes))} has changed; restarting the worker"
                     )
-                    child.terminate()
-                    child.wait()
+                    _end(child)
                     child = None
                 if stopped.is_set():
                     break
@@ -77,6 +78,16 @@ def reload_on_changes() -> None:
                 if not stopped.is_set():
                     child.terminate()
                 child.wait()
+
+
+def _end(child: subprocess.Popen[bytes]) -> None:
+    child.terminate()
+    try:
+        child.wait(_GRACE_S)
+    except subprocess.TimeoutExpired:
+        # A second signal interrupts the jobs.
+        child.terminate()
+        child.wait()
 
 
 def _say(text: str) -> None:
