@@ -13,6 +13,7 @@ from typing import Any
 from unittest import mock
 
 import pytest
+from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 from django.test import modify_settings
@@ -284,24 +285,25 @@ TASK = "try: from django.tasks import task\nexcept ImportError:\n    from django
 
 
 def test_the_tasks_of_any_module_of_an_app_are_found(
-    make: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    make: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     found = ["__init__", "runner", "jobs/__init__", "jobs/mail"]
     tests = ["tests", "test_mail", "jobs/test/__init__", "conftest", "migrations/__init__"]
     others = ["__main__", "venv/lib/x", "node_modules/x", "plugin/__init__", "plugin/apps"]
     sources = dict.fromkeys(found + tests + others, TASK)
     sources |= {"optional": f"import no_library\n{TASK}", "script": "# import django_tasks"}
+    sources["usage"] = f"raise SystemExit\n{TASK}"
     for name, source in sources.items():
         (path := tmp_path / f"backfill/{name}.py").parent.mkdir(parents=True, exist_ok=True)
         path.write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
     with modify_settings(INSTALLED_APPS={"append": "backfill"}), mock.patch.dict(SKIPPED):
         backend = make(MODULES=[])
-        backend.worker(["default"])
+        skipped = [each.msg for each in checks.run_checks() if each.id == "coterie.W005"]
     modules = {"backfill", "backfill.runner", "backfill.jobs", "backfill.jobs.mail"}
     assert set(backend.config.tasks) == {f"{module}.run" for module in modules}
     assert {name for name in sys.modules if name.startswith("backfill")} == modules
-    assert "cannot import backfill.optional" in caplog.text
+    assert [each.split()[2] for each in skipped] == ["backfill.optional,", "backfill.usage,"]
 
 
 @pytest.mark.parametrize("is_django_silent", [False, True])

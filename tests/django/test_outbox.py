@@ -131,6 +131,12 @@ def test_an_idle_worker_only_reads(make: Any) -> None:
     assert {query["sql"].split()[0] for query in queries} == {"SELECT"}
 
 
+def test_the_relay_keeps_no_connection_from_the_tasks(make: Any) -> None:
+    """The default pool of PostgreSQL has four, which a worker with four threads needs."""
+    make().relay.put_all()
+    assert connection.connection is None
+
+
 def test_a_claimed_row_holds_back_only_its_group(shop: Any, make: Any, enqueued: Enqueued) -> None:
     backend = make(GROUP_ARGUMENT="tenant")
     with crash():

@@ -26,7 +26,7 @@ from coterie.django.backend import CoterieBackend
 from coterie.django.calls import bind
 from coterie.django.compat import tasks
 from coterie.django.declarations import schedule_for
-from coterie.django.discovery import HINT
+from coterie.django.discovery import HINT, SKIPPED
 from coterie.django.options import (
     TUBE_HINT,
     Config,
@@ -104,6 +104,10 @@ def _check(config: Config) -> Iterator[Any]:
         problem = f"cannot import the tasks: {error}{_import_chain(error)}"
         yield _error(2, config.where("MODULES"), problem, hint)
         return
+    for module, why in SKIPPED.items():
+        hint = "correct the module; if you do not use it, add this id to SILENCED_SYSTEM_CHECKS"
+        problem = f"cannot import {module}, so its tasks are unknown: {why}"
+        yield checks.Warning(problem, hint=hint, obj=config.where(), id="coterie.W005")
     yield from _check_group(config.where(), config.options.group_argument, known)
     for queue, of_queue in config.per_queue.items():
         where = config.where("PER_QUEUE", queue)

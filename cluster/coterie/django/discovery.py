@@ -17,7 +17,9 @@ from django.utils.module_loading import module_has_submodule
 
 from coterie.django.compat import base
 
-HINT = "define it in an installed app, or add its module to the option MODULES"
+HINT = (
+    'define it in the module "tasks" of an installed app, or add its module to the option MODULES'
+)
 
 _IMPORTS_TASKS = re.compile(
     rb"^[ \t]*(?:(?:from|import) +django[._]tasks\b|from +django +import +(?:\([^)]*|.*)\btasks\b)",
@@ -76,7 +78,7 @@ def _importable(names: Iterable[str]) -> Iterator[ModuleType]:
     for name in names:
         try:
             yield import_module(name)
-        except Exception as error:  # noqa: BLE001 - it may need a library that the project does not use
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - it may be a script, or need another library
             SKIPPED[name] = f"{type(error).__name__}: {error}"
 
 

@@ -32,7 +32,7 @@ from coterie.client.rpc.result_ids import KeyedJob
 from coterie.django.compat import signals
 from coterie.django.options import Config
 
-MIGRATE_HINT = 'run "manage.py migrate", with "coterie.django" in INSTALLED_APPS'
+MIGRATE_HINT = 'run "manage.py migrate coterie", with "coterie.django" in INSTALLED_APPS'
 # Workers and `check` report a row of this age.
 OLD = timedelta(minutes=1)
 # How long a process assumes that a second database still has no table, or is unreachable.

@@ -115,6 +115,9 @@ class Relay:
             _warn(topic, f"cannot use the outbox in {topic}, retrying: {error}")
             with suppress(Error):
                 connections[database].close()
+        # As after a request. A pool may have no more connections than the worker has threads.
+        with suppress(Error):
+            connections[database].close_if_unusable_or_obsolete()
 
     def _pass(self, database: str, least_age: timedelta, stop: threading.Event) -> None:
         connection = connections[database]

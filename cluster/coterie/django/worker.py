@@ -29,7 +29,6 @@ from coterie.client.workers.worker import limit_work
 from coterie.django import results
 from coterie.django.calls import bind, call_in
 from coterie.django.compat import Status, base, normalize_json, signals, tasks
-from coterie.django.discovery import SKIPPED
 from coterie.django.interruptions import call_task
 from coterie.django.options import Config, suggestion
 from coterie.errors import CoterieError
@@ -69,8 +68,6 @@ class TaskWorker:
                 raise ValueError(f'unknown queue "{queue}"; {suggestion(queue, config.queues)}')
         # Import the tasks now, so that a broken module stops the worker before it takes a job.
         LOG.info("found %d tasks", len(config.tasks))
-        for module, error in SKIPPED.items():
-            LOG.warning("cannot import %s, so its tasks are unknown: %s", module, error)
         self._config, self._client, self._sender = config, client, sender
         self._worker = client.worker(
             *map(config.tube, queues), handle=self._handle, concurrency=concurrency
