@@ -42,9 +42,9 @@ class BackendDeclarations(Declarations):
     def write(self, item: Item) -> None:
         """Give a schedule or a limit its declared value, or remove it."""
         value, tube = self.declared.get(item), self._client.tube(self._config.tube(item.name))
-        if item.kind == "group limit":
+        if item.category == "group limit":
             tube.configure(**value or _group_limit(None, blocks=None))
-        elif item.kind == "rate":
+        elif item.category == "rate":
             tube.configure(**value or {"rate": None})
         else:
             super().write(item)

@@ -25,11 +25,11 @@ RETRY_S = 1.0
 class Item(NamedTuple):
     """A schedule, or another kind of thing that a subclass of `Declarations` declares."""
 
-    kind: str
+    category: str
     name: str
 
     def __str__(self) -> str:
-        return f'{self.kind} "{self.name}"'
+        return f'{self.category} "{self.name}"'
 
 
 def schedule_prefix(owner: str) -> str:
