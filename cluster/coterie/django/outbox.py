@@ -65,7 +65,7 @@ class _Thread(threading.local):
     """The tasks of a thread that wait for a commit. Only their callbacks, which a rollback drops, keep them alive.
 
     Attributes:
-        pending: those for which no put was tried, by result id.
+        pending: the tasks for which no put was tried, by result id.
         unwritten: by tube and group, the first one whose row is written after the commit.
     """
 
