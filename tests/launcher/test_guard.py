@@ -145,7 +145,7 @@ class TestForce:
         ours, theirs = socket.socketpair()
         with ours:
             with theirs, pytest.raises(SystemExit):
-                guard.CommandGuard(theirs)._start(["true"], dict(os.environ), 0)
+                guard.CommandGuard(theirs)._start(["true"], dict(os.environ), 0, keep_stderr=False)
             assert ours.recv(100) == b'{"started": %d}\n' % pids[0]
 
     async def test_these_tests_stop_all_processes(self) -> None:
