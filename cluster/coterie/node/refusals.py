@@ -17,7 +17,15 @@ from coterie.api.cluster import LIMITS_REACHED_MAX, LimitReached
 from coterie.api.contract import OUTCOMES
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.problems import KINDS
-from coterie.api.schema.base import Command, KeysFull, Outcome, QueueFull, Refusal
+from coterie.api.schema.base import (
+    OF_PRINCIPAL,
+    OF_SESSION,
+    Command,
+    KeysFull,
+    Outcome,
+    QueueFull,
+    Refusal,
+)
 from coterie.machine.kernel.accounts import LEASES
 from coterie.machine.machine import Machine
 from coterie.shares import EVERYBODY, FairPool, is_stranger
@@ -96,7 +104,7 @@ class RecentRefusals:
         if owner == EVERYBODY:
             self.add_at_node(what, pool.limit)
         elif not is_stranger(owner):
-            limit = _Limit("share_exceeded", f"{what} of one principal", "principal", owner)
+            limit = _Limit("share_exceeded", f"{what} {OF_PRINCIPAL}", "principal", owner)
             self._add(limit, pool.limit_of(owner))
 
     def add_at_node(self, what: str, size: int | None, count: int = 1) -> None:
@@ -131,17 +139,17 @@ class RecentRefusals:
         what = error.what if type(error) is QueueFull else _OF_PRINCIPALS.get(code, code)
         if what in machine.limit_uses():
             return _Limit(code, what, "cluster")
-        if what.endswith("of one principal"):
+        if what.endswith(OF_PRINCIPAL):
             return _Limit(code, what, "principal", principal)
-        if what.endswith("of a session"):
+        if what.endswith(OF_SESSION):
             return _Limit(code, what, "session", getattr(command, "session", None) or "")
         kind, names = machine.core.names_of(command)
         return _Limit(code, what, kind, next(iter(names), ""))
 
 
 _OF_PRINCIPALS: Final = {
-    "memory_share_exceeded": "memory of one principal",
-    "share_exceeded": "writes in progress of one principal",
+    "memory_share_exceeded": f"memory {OF_PRINCIPAL}",
+    "share_exceeded": f"writes in progress {OF_PRINCIPAL}",
 }
 
 

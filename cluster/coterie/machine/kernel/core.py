@@ -18,6 +18,7 @@ from coterie.api.primitives import COLLECTIONS, HELD_KINDS
 from coterie.api.revocations import Revoked, RevokedGrant
 from coterie.api.schema import levels
 from coterie.api.schema.base import (
+    OF_PRINCIPAL,
     SESSION_OBJECTS,
     Command,
     Outcome,
@@ -661,5 +662,5 @@ def _beyond(
         return QueueFull(what, limit)
     most = share(own, limit - total)
     if own + more > most and principal is not None and principal not in UNSHARED:
-        return QueueFull(f"{what} of one principal", most)
+        return QueueFull(f"{what} {OF_PRINCIPAL}", most)
     return None

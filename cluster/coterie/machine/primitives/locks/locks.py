@@ -37,7 +37,7 @@ from coterie.api.locks import (
     ReleaseLocks,
     mode_of,
 )
-from coterie.api.schema.base import Outcome, QueueFull, Refusal
+from coterie.api.schema.base import OF_SESSION, Outcome, QueueFull, Refusal
 from coterie.api.sessions import KEEPER_NONCE, OpenSession
 from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
@@ -164,7 +164,7 @@ class Locks(Primitive):
             return held
         most = limits.MULTI_WAITS_PER_SESSION_MAX
         if table.several.get(session.id, 0) >= most:
-            return QueueFull("waits for several locks of a session", most)
+            return QueueFull(f"waits for several locks {OF_SESSION}", most)
         return self._wait(command, wanted, None)
 
     def release(self, command: ReleaseLock, _: RequestId) -> LockReleased | Refusal:
