@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Final, Literal, Protocol
 
 from coterie.api.cluster import LimitReached
 from coterie.api.cluster_symptoms import ROUND_TRIP_MS_MAX, lack_of_cpu
@@ -91,20 +91,30 @@ class RoundTrips(Protocol):
     def measures(self) -> Mapping[str, int]: ...
 
 
+def why_round_trips_are_long(
+    node: RoundTrips, nodes: Sequence[RoundTrips]
+) -> Literal["distance", "cpu", "network"] | None:
+    """Return why a node measures longer round trips than its `round_trip_ms` allows; None if it does not.
+
+    Messages also wait on a full link, and at a node that lacks CPU time. No setting helps there.
+    """
+    measured = node.measured_round_trip_ms or 0
+    if node.round_trip_ms is None or measured <= node.round_trip_ms + ROUND_TRIP_MARGIN_MS:
+        return None
+    if measured > ROUND_TRIP_MS_MAX:
+        return "network"
+    return "cpu" if any(lack_of_cpu(one.id, one.measures) for one in nodes) else "distance"
+
+
 def round_trip_problems(nodes: Sequence[RoundTrips]) -> dict[str, str]:
     """Describe where `round_trip_ms` is too low, by node, and whether it differs among voters, as "".
 
-    A distant learner may have a higher value than the voters, because it takes no part in elections. Messages also
-    wait at a node that lacks CPU time, and on a full link; no setting helps there.
+    A distant learner may have a higher value than the voters, because it takes no part in elections.
     """
-    is_starved = any(lack_of_cpu(node.id, node.measures) for node in nodes)
     problems = {
-        node.id: f"{node.id} measures {measured} ms to a voter, but has round_trip_ms = {setting}"
+        node.id: f"{node.id} measures {node.measured_round_trip_ms} ms to a voter, but has round_trip_ms = {node.round_trip_ms}"
         for node in nodes
-        if (setting := node.round_trip_ms) is not None
-        and (measured := node.measured_round_trip_ms or 0) > setting + ROUND_TRIP_MARGIN_MS
-        and measured <= ROUND_TRIP_MS_MAX
-        and not is_starved
+        if why_round_trips_are_long(node, nodes) == "distance"
     }
     voters = [node for node in nodes if node.member == "voter" and node.round_trip_ms is not None]
     if len({node.round_trip_ms for node in voters}) > 1:

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from coterie.api.cluster_symptoms import ROUND_TRIP_MS_MAX, lack_of_cpu
+from coterie.api.cluster_symptoms import lack_of_cpu
 from coterie.api.conditions import CONDITIONS, WarningGroup, reaches
 from coterie.api.schema.durations import roughly
 from coterie.cli.admin.status import (
@@ -35,7 +35,7 @@ from coterie.fronts.registry import RIGHTS
 from coterie.gateway.credentials.principals import Principal
 from coterie.host import cpu
 from coterie.host.clock import SKEW_MS_MAX, monotonic
-from coterie.node.peers import ROUND_TRIP_MARGIN_MS, round_trip_problems
+from coterie.node.peers import round_trip_problems, why_round_trips_are_long
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
 from coterie.storage.identity import OtherFormat, check_format, why_refused
 from coterie.version import describe_format
@@ -302,16 +302,16 @@ def _round_trips(best: ClusterView) -> list[Finding]:
     measured = [ms for node in best.nodes if (ms := node.measured_round_trip_ms) is not None]
     if findings or not measured:
         return findings
-    setting_ms = max(node.round_trip_ms or 0 for node in best.nodes)
-    if max(measured) <= setting_ms + ROUND_TRIP_MARGIN_MS:
+    causes = {why_round_trips_are_long(node, best.nodes) for node in best.nodes} - {None}
+    if not causes:
         return [Finding("distance", "ok", f"round trips of at most {max(measured)} ms")]
-    # The distance is not the cause of these, so `round_trip_problems` has left them out.
+    # The warning about a late node names its cause already.
     if _has_late_node(best):
         return []
     found = f"round trips take {max(measured)} ms"
     reached = (node for node in best.nodes if node.state != "unreachable")
     node = max(reached, key=lambda node: node.measures.get("cpu_wait", -1))
-    if max(measured) <= ROUND_TRIP_MS_MAX and (cause := lack_of_cpu(node.id, node.measures)):
+    if causes == {"cpu"} and (cause := lack_of_cpu(node.id, node.measures)):
         return [Finding("cpu", "warning", f"{found}, and {cause[0]}", cause[1])]
     return [
         Finding(
