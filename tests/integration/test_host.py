@@ -5,21 +5,27 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import resource
 import shutil
 import signal
 from collections.abc import AsyncIterator, Iterator
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from coterie import AsyncClient
+from coterie.config.values import Address
 from jepsen.ports import claimed_ports
+from jepsen.progress import until
 from tests.cli.running import clean_environ, coterie, finish
 from tests.integration.cluster import NAMES, Cluster, started
+from tests.integration.crowds import opened
 
 SECRET = "a secret that is long enough"
 # Far more than a pipe can buffer.
 AUDITED_WRITES = 2_000
+FEW_FILES = 256
 
 
 @pytest.fixture
@@ -74,6 +80,29 @@ async def test_closed_standard_streams_do_no_harm(environ: dict[str, str]) -> No
         assert await node.wait() == 0
     async with coterie("serve", environ=environ):
         assert (await finish("status", "--wait", "1m", environ=environ))[0] == 0
+
+
+async def test_refused_connections_are_a_warning(environ: dict[str, str]) -> None:
+    """With few open files, a node refuses connections before they have sent a request."""
+    environ |= {"COTERIE_ACCESS": "off"}
+    host, port = environ["COTERIE_HTTP"].split(":")
+    few_files = partial(resource.setrlimit, resource.RLIMIT_NOFILE, (FEW_FILES, FEW_FILES))
+    async with coterie("serve", environ=environ, preexec_fn=few_files):
+        assert (await finish("init", "--wait", "1m", environ=environ))[0] == 0
+        async with contextlib.AsyncExitStack() as connections:
+            # A waiting watch keeps its connection busy, so that no new one can replace it.
+            for _ in range(FEW_FILES):
+                reader, writer = await connections.enter_async_context(
+                    opened(Address(host, int(port)))
+                )
+                writer.write(b"GET /v1/watch HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                if b" 503 " in await reader.readline():
+                    break
+
+        async def is_reported() -> bool:
+            return "HTTP connections has refused" in (await finish("status", environ=environ))[1]
+
+        await until(is_reported, "status shows the limit")
 
 
 async def test_sighup_is_ignored_from_the_start(environ: dict[str, str], tmp_path: Path) -> None:
