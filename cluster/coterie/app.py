@@ -377,7 +377,7 @@ class App:
         counters = self._node.counters
         totals = Totals(
             at=monotonic(),
-            refused=self._gateway.refused,
+            overloaded=self._gateway.overloaded,
             syncs=counters.syncs,
             sync_seconds=counters.sync_seconds,
             leader_changes=counters.leader_changes,

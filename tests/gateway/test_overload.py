@@ -14,6 +14,7 @@ from coterie.api.channel import ITEMS_MAX, OPERATIONS_MAX
 from coterie.api.jobs import PutJob
 from coterie.api.locks import ReleaseLock
 from coterie.gateway.channel import connection
+from coterie.gateway.operations import scheduler
 from coterie.net.time_share import TimeShare
 from coterie.node.window import PLACES_MAX, PLACES_MIN
 from coterie.testing.local_node import LocalNode
@@ -112,7 +113,26 @@ async def test_a_caller_that_gives_up_shows_an_overload_if_the_window_is_full(
         await channel.send(*puts(1), [1, "cancel"])
         await channel.next(1)
     api.node.window.leave("", places)
-    assert api.gateway.refused == counted
+    assert api.gateway.overloaded == counted
+
+
+@pytest.mark.parametrize(("waited_s", "counted"), [(0.5, 0), (1.5, 1)])
+@pytest.mark.parametrize("queue", ["long", "_slow_reads"])
+async def test_a_read_that_waits_long_for_its_turn_is_served_and_shows_an_overload(
+    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch, queue: str, waited_s: float, counted: int
+) -> None:
+    """Many searches at once fail nowhere, but each takes minutes."""
+    now, search = [0.0], "/v1/tubes/t/jobs?search=ann"
+    api = await make_api(clock=lambda: now[0], queue_timeout_ms=1_000)
+    # The first search seems slow, so the second one goes through both queues.
+    with monkeypatch.context() as patch:
+        patch.setattr(scheduler, "SLOW_S", -1)
+        await api.get(search)
+    with busy(api, queue) as share:
+        request = asyncio.create_task(api.get(search))
+        await until(lambda: len(share) == 1)
+        now[0] = waited_s
+    assert ((await request).status, api.gateway.overloaded) == (200, counted)
 
 
 async def test_the_queues_of_all_channels_have_limited_memory(make_api: MakeApi) -> None:

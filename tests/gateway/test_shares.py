@@ -35,7 +35,7 @@ async def tenants(make_api: MakeApi, **settings: Any) -> tuple[Api, Caller, Call
 
 
 def limits_reached(api: Api) -> list[tuple[str, str]]:
-    assert not api.gateway.refused, "a share is not an overload of the cluster"
+    assert not api.gateway.overloaded, "a share is not an overload of the cluster"
     return [(one.what, one.name) for one in api.node.refusals.reached()]
 
 

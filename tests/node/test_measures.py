@@ -15,9 +15,9 @@ from tests.node.nodes import Make
 
 def test_an_increase_is_reported_for_its_period() -> None:
     recent = RecentTotals()
-    assert not any(recent.measure(Totals(0, refused=5, leader_changes=5)).values())
+    assert not any(recent.measure(Totals(0, overloaded=5, leader_changes=5)).values())
     later = [
-        recent.measure(Totals(at, refused=7, leader_changes=7, log_lines_dropped=2))
+        recent.measure(Totals(at, overloaded=7, leader_changes=7, log_lines_dropped=2))
         for at in range(1, 1_001)
     ]
     for reason, seconds in ("overloaded", 60), ("leader_changes", 900), ("log_lines_dropped", 900):

@@ -52,7 +52,6 @@ _OF_ROLE: Final = f"{_START_WORKERS}, delete its objects, or raise the memory_li
 _AT_LIMITS: Final = {
     "memory": "`coterie status` shows the largest kinds of objects; delete some, or raise memory_max",
     "memory for sessions and locks": f"{_REMOVALS['sessions']}, or raise memory_max",
-    "memory of one principal": f"{_OF_ROLE}; without such a limit, close some of its sessions",
     "disk space": "delete jobs or other objects, or give the nodes larger disks",
     "Idempotency-Keys": "send batches, or lower the setting idempotency_key_min_age_ms",
     "slots of clients": (
@@ -384,10 +383,12 @@ def _refused(limit: LimitReached, whose: str = "") -> str:
 def _of_owner(limit: LimitReached) -> tuple[str, str]:
     """Return the text and the advice for a limit of a node, a principal or an object."""
     if limit.kind == "node":
-        advice = "look for a client that opens more and more of them, or spread the clients over more nodes; connections also need a high limit of open files (LimitNOFILE, ulimit -n)"
+        advice = "look for a client that has more and more of them at once, or spread the clients over more nodes; for connections, the node also needs a high limit of open files (LimitNOFILE, ulimit -n)"
         return _refused(limit, f" at {limit.name}"), advice
     if limit.kind == "principal":
         advice = "its clients must use less; `coterie usage --all` shows the largest users"
+        if limit.code == "memory_share_exceeded":
+            advice = f"{_OF_ROLE}; without such a limit, close some of its sessions"
         return _refused(limit, f' of "{limit.name}"'), _AT_LIMITS.get(limit.what, advice)
     noun = _NOUNS.get(limit.kind, limit.kind)
     whose = f' for {noun} "{limit.name}"' if limit.name else f" for a {noun}"
@@ -445,8 +446,8 @@ def _upkeep(view: ClusterView) -> Iterator[Symptom]:
     # Clients go to other nodes when one refuses them, so a warning for each node would come and go.
     if reaches("overloaded", count := sum(one.get("overloaded", 0) for one in reached)):
         names = ", ".join(node.id for node in view.nodes if "overloaded" in node.measures)
-        text = f"the cluster is overloaded: {names} refused or dropped {count:,} requests in the last minute"
-        advice = "send fewer requests, and retry with a backoff; with access control, `coterie usage --all` shows the largest users"
+        text = f"the cluster is overloaded: {names} refused or delayed {count:,} requests in the last minute"
+        advice = "send fewer requests, above all searches and large batches, and retry with a backoff; with access control, `coterie usage --all` shows the largest users"
         yield Symptom("overloaded", "", text, advice, count)
     if reaches("leader_changes", count := max(one.get("leader_changes", 0) for one in reached)):
         advice = "look for paused machines, CPU limits and lost packets; the logs of the nodes have the times"

@@ -187,9 +187,10 @@ class Gateway:
         )
 
     @property
-    def refused(self) -> int:
-        """Number of requests that were refused because of the load. Those at a limit are in `NodeApi.refusals`."""
-        return 0 if self._context is None else self._context.admission.refused
+    def overloaded(self) -> int:
+        """Number of requests that the load has refused or delayed. Those at a limit are in `NodeApi.refusals`."""
+        context = self._context
+        return 0 if context is None else context.admission.refused + context.scheduler.late_reads
 
     @property
     def refused_connections(self) -> int:

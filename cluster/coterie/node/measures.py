@@ -21,7 +21,7 @@ class Totals(NamedTuple):
     """Counters since the start of the process, at a time in monotonic seconds."""
 
     at: float
-    refused: int = 0
+    overloaded: int = 0
     syncs: int = 0
     sync_seconds: float = 0.0
     leader_changes: int = 0
@@ -42,7 +42,7 @@ class RecentTotals:
         """Store the counters, and return values by reason. Call this about once a second."""
         minute_ago, long_ago = _shift(self._minute, now, _MINUTE_S), _shift(self._all, now, _KEPT_S)
         values = {
-            "overloaded": now.refused - minute_ago.refused,
+            "overloaded": now.overloaded - minute_ago.overloaded,
             "leader_changes": now.leader_changes - long_ago.leader_changes,
             "log_lines_dropped": now.log_lines_dropped - long_ago.log_lines_dropped,
         }

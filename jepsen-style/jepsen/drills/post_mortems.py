@@ -52,7 +52,7 @@ async def hot_lock(drill: Drill) -> None:
 
 
 async def searches(drill: Drill) -> None:
-    """Five web requests a second each search 200,000 jobs.
+    """Five web requests a second each search 200,000 jobs, and end after 30 s at the latest.
 
     With Redis, such calls of KEYS blocked all other clients.
     Source: https://sagarbudhathoki.com/writing/redis-keys-outage/
@@ -62,16 +62,16 @@ async def searches(drill: Drill) -> None:
 
         async def search(number: int) -> None:
             began = drill.app.now()
-            await client.tube("bulk").jobs(search=f"customer-{number}")
-            seconds.append(drill.app.now() - began)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(30):
+                    await client.tube("bulk").jobs(search=f"customer-{number}")
+                seconds.append(drill.app.now() - began)
 
         async with drill.cause(), loads.arriving(drill.app, "searches", search, per_s=5):
-            await drill.until_minute(2)
-    # The cluster must serve the searches, or report that it cannot.
-    if any(error.startswith("searches") for error in drill.app.errors):
-        drill.expected.append("overloaded")
+            await drill.notice("overloaded", "is overloaded", "searches")
+            await drill.until_minute(3)
     drill.figures.append(
-        f"{len(seconds)} searches succeeded, in a median of {statistics.median(seconds or [0]):.1f} s."
+        f"Of about 900 searches, {len(seconds)} succeeded, in a median of {statistics.median(seconds or [0]):.1f} s."
     )
 
 

@@ -105,7 +105,8 @@ class ReadExchange(_StateExchange, eq=False):
         assert self.names is not None
         self.reply = reply
         if not self.is_abandoned:
-            self.context.scheduler.read_later(self, (self.route, *self.names.values()))
+            subject = self.route, *self.names.values()
+            self.context.scheduler.read_later(self, subject, self.context.queue_timeout_s)
 
     def _response_of(self, outcome: None) -> Response:
         route, context, request, stale_ms = self.route, self.context, self._request, self._stale_ms

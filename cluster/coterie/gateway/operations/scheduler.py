@@ -67,9 +67,11 @@ class Scheduler:
         ordinary: starts the other requests.
         large: starts large HTTP requests, such as batches. They get a part of the same window, and do not wait before small ones.
         long: other steps that may take milliseconds, such as reading a list.
+        late_reads: number of reads that have waited longer than their time for a turn.
     """
 
     def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop, clock: Callable[[], float]):
+        self.late_reads = 0
         self.urgent = TimeShare(loop, clock, 3 * _ITERATION_S, keeps_up=True)
         self.ordinary = TimeShare(loop, clock, _ITERATION_S, is_congested=self.is_congested)
         self.large = TimeShare(
@@ -191,15 +193,24 @@ class Scheduler:
             if self._due or self._after:
                 self._respond_soon()
 
-    def read_later(self, exchange: Answered, subject: object) -> None:
-        """Respond to a read in its turn. If the last read of its subject was slow, it waits for a pause."""
-        self.long.run_later(exchange, partial(self._read, exchange, (exchange.owner, subject)))
+    def read_later(self, exchange: Answered, subject: object, timeout_s: float) -> None:
+        """Respond to a read in its turn. If the last read of its subject was slow, it waits for a pause.
 
-    def _read(self, exchange: Answered, key: tuple[str, object], has_waited: bool = False) -> None:
+        Args:
+            timeout_s: a read that waits longer is counted as late. It is still served, because a search would
+                only ask for the same page again.
+        """
+        key, late_at = (exchange.owner, subject), self._clock() + timeout_s
+        self.long.run_later(exchange, partial(self._read, exchange, key, late_at))
+
+    def _read(
+        self, exchange: Answered, key: tuple[str, object], late_at: float, has_waited: bool = False
+    ) -> None:
         if key in self._slow and not has_waited:
-            self._slow_reads.run_later(exchange, partial(self._read, exchange, key, True))
+            self._slow_reads.run_later(exchange, partial(self._read, exchange, key, late_at, True))
             return
         began = self._clock()
+        self.late_reads += began > late_at
         exchange.respond()
         if self._clock() - began > SLOW_S:
             if len(self._slow) >= _SLOW_MAX:
