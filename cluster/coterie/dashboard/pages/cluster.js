@@ -4,20 +4,7 @@ import { button } from "../actions.js";
 import { request } from "../api.js";
 import { bytes, count, duration, number, percent, relative } from "../format.js";
 import { memoryShare } from "../status.js";
-import {
-  amount,
-  badge,
-  code,
-  facts,
-  heading,
-  hint,
-  link,
-  meter,
-  moment,
-  section,
-  small,
-  table,
-} from "../ui.js";
+import { badge, code, facts, heading, hint, link, meter, moment, section, small, table } from "../ui.js";
 import { attention, warningLines } from "../warnings.js";
 
 /** @type {import("../route.js").Page} */
