@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import statistics
 from functools import partial
 
 from coterie.client.jobs import AsyncJob
@@ -57,22 +56,19 @@ async def searches(drill: Drill) -> None:
     With Redis, such calls of KEYS blocked all other clients.
     Source: https://sagarbudhathoki.com/writing/redis-keys-outage/
     """
-    seconds: list[float] = []
+    succeeded: list[int] = []
     async with drill.site.client("bulk") as client:
 
         async def search(number: int) -> None:
-            began = drill.app.now()
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(30):
                     await client.tube("bulk").jobs(search=f"customer-{number}")
-                seconds.append(drill.app.now() - began)
+                succeeded.append(number)
 
         async with drill.cause(), loads.arriving(drill.app, "searches", search, per_s=5):
             await drill.notice("overloaded", "is overloaded", "searches")
             await drill.until_minute(3)
-    drill.figures.append(
-        f"Of about 900 searches, {len(seconds)} succeeded, in a median of {statistics.median(seconds or [0]):.1f} s."
-    )
+    drill.figures.append(f"Of about 900 searches, {len(succeeded)} succeeded.")
 
 
 async def debug_records(drill: Drill) -> None:
