@@ -378,7 +378,7 @@ async def test_closing_continues_if_the_caller_is_cancelled() -> None:
 async def test_closing_does_not_wait_long_for_background_tasks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """They are cancelled after a few seconds."""
+    """They are cancelled after a few seconds, even if the client's clock stands still, as in a user's tests."""
     monkeypatch.setattr(connection, "CLOSE_TIMEOUT_MS", 10)
 
     async def hours() -> None:
@@ -388,7 +388,7 @@ async def test_closing_does_not_wait_long_for_background_tasks(
             ended.set()
 
     ended = asyncio.Event()
-    client = AsyncClient("127.0.0.1:1")
+    client = AsyncClient("127.0.0.1:1", clock=lambda: 0)
     task = client._connection.in_background(hours())
     closing = asyncio.ensure_future(client.close())
     await asyncio.wait_for(closing, 60)

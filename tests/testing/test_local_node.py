@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
+from coterie.api.jobs import ReserveJobs
 from coterie.api.schedules import JobTemplate, SetSchedule, Timing
 from coterie.api.schema.base import SessionExpired, SessionNotFound
 from coterie.api.sessions import KeepAlive, OpenSession, SessionOpened, SessionRenewed
 from coterie.testing.local_node import LocalNode
+from tests.polling import until
 
 WALL_MS = 1_767_225_600_000
 MINUTELY = SetSchedule("minutely", Timing(every_ms=60_000), JobTemplate("reports"))
@@ -61,3 +63,20 @@ def test_without_a_wall_clock_schedules_stay_unanswered() -> None:
     node.carry_out(MINUTELY)
     assert len(node.machine.schedules.slots.requests(0)) == 1
     assert node.wall_ms() == 0
+
+
+@pytest.mark.parametrize("key", [None, "order-17"])
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@pytest.mark.parametrize("is_applied", [False, True])
+async def test_an_abandoned_request_leaves_its_queue(
+    node: LocalNode, *, key: str | None, is_cancelled: bool, is_applied: bool
+) -> None:
+    """As on a real node, also if the client gives up before the request has reached its queue."""
+    replies: list[object] = []
+    handle = node.submit(ReserveJobs(("mail",), wait_ms=10_000), replies.append, key=key)
+    if is_applied:
+        await until(lambda: node.parked)
+    node.abandon(handle, is_cancelled=is_cancelled)
+    await until(lambda: not node.in_progress and not node.parked)
+    assert node.machine.core.parked == 0
+    assert replies == []

@@ -49,6 +49,7 @@ class _PendingRequest:
     decode: Callable[[], Command]
     principal: str
     is_parked: bool = False
+    is_abandoned: bool = False
 
 
 class LocalNode:
@@ -142,17 +143,20 @@ class LocalNode:
         codec = commands.at(self.machine.level)
         decode = partial(codec.decode, codec.encode(command))
         self._waiting[seq] = _PendingRequest(on_reply, key is not None, decode, principal)
-        self._fresh.append(
-            LogRequest(seq, decode(), key, fingerprint, self.machine.index, principal)
-        )
+        self._apply_soon(LogRequest(seq, decode(), key, fingerprint, self.machine.index, principal))
+        return seq
+
+    def _apply_soon(self, request: LogRequest) -> None:
+        """Add a request to the next log entry."""
+        self._fresh.append(request)
         if len(self._fresh) == 1:
             asyncio.get_running_loop().call_soon(self._seal)
-        return seq
 
     def abandon(self, handle: int, /, *, is_cancelled: bool = False) -> None:
         self.abandoned.append(handle)
         waiting = self._waiting.get(handle)
         if waiting is not None:
+            waiting.is_abandoned = True
             is_final = is_cancelled or not waiting.has_key
             waiting.on_reply = partial(self._undo, waiting.has_key) if is_final else _ignore
             if waiting.is_parked:
@@ -342,6 +346,9 @@ class LocalNode:
                 unclaimed[seq] = answer.outcome
             elif isinstance(answer.outcome, Queued):
                 waiting.is_parked = True
+                if waiting.is_abandoned:
+                    # Its client gave up before the request reached its queue.
+                    self._apply_soon(LogRequest(self._number(), Abandon(seq)))
             else:
                 del self._waiting[seq]
                 self.refusals.add_outcome(answer.outcome, waiting.decode, waiting.principal)

@@ -117,15 +117,17 @@ class Connection:
         await asyncio.shield(self._closing)
 
     async def _close(self) -> None:
-        until_ms = self.clock() + CLOSE_TIMEOUT_MS
+        # By the time of the event loop: in tests, the client's clock may stand still.
+        now = asyncio.get_running_loop().time
+        deadline = now() + CLOSE_TIMEOUT_MS / 1_000
         if self._own_transport is not None:
             self._own_transport.window.fail_queued()
             self._own_transport.acquire_window.fail_queued()
         try:
             closing = [each.close() for each in list(self._closeables)]
             await asyncio.gather(*closing, return_exceptions=True)
-            while self._background and (left_ms := until_ms - self.clock()) > 0:
-                await asyncio.wait(self._background, timeout=left_ms / 1_000)
+            while self._background and (left_s := deadline - now()) > 0:
+                await asyncio.wait(self._background, timeout=left_s)
         finally:
             self._is_closed = True
             left = [*self._background, *self._until_closed]
