@@ -212,8 +212,13 @@ async def test_a_node_with_a_wrong_state_stops_serving(tmp_path: Path) -> None:
             reply = await cluster.get(damaged, f"/v1/locks/orders{query}")
             assert reply.status == 503, reply
         await cluster.granted(leader, "orders", session)
-        code, out, _ = await finish("status", "--endpoints", cluster.members[healthy].url)
-        assert (code, f"{damaged} has a wrong state" in out) == (1, True)
+
+        async def is_named() -> bool:
+            """The other nodes learn of it with its next report."""
+            code, out, _ = await finish("status", "--endpoints", cluster.members[healthy].url)
+            return code == 1 and f"{damaged} has a wrong state" in out
+
+        await until(is_named, f"{damaged} named by `coterie status`")
         assert (await cluster.figures(healthy))["coterie_diverged_nodes"] == 1
 
         # With a correct version, the log gives the right state.

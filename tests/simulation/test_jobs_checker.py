@@ -8,7 +8,7 @@ import pytest
 
 from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.jobs.store import JobStore
-from coterie.machine.primitives.jobs.tubes import Job, Reservation, Tube
+from coterie.machine.primitives.jobs.tubes import Job, Reservation
 from jepsen.zoo.bug import edited, planted
 from jepsen.zoo.registry import ZOO
 from tests.simulation.planted import Plant, assert_detected
@@ -49,14 +49,20 @@ def a_failed_job_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     def careless(self: JobStore, job: Job, reservation: Reservation | None) -> None:
         give_up(self, job, reservation)
         self.dequeue(job)
-        del self.jobs[job.id]
+        del self.jobs.objects[job.id]
 
     monkeypatch.setattr(JobStore, "give_up", careless)
 
 
 def keys_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two jobs can have the same key."""
-    monkeypatch.setattr(Tube, "job_of", lambda tube, key: None)
+    """A job is stored without its key, so a second put with that key makes a second job."""
+    add = JobStore.add
+
+    def careless(self: JobStore, job: Job) -> None:
+        job.key = None
+        add(self, job)
+
+    monkeypatch.setattr(JobStore, "add", careless)
 
 
 def a_touch_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
