@@ -79,6 +79,7 @@ PLANTS: Final = (
         "a new field has a value before the upgrade is finished",
         "machine",
         _field_before_level,
-        Simulated(_DIFFERS, "upgrades", "semaphores"),
+        # It shows only if a release is refused while the versions differ, which few seeds do.
+        Simulated(_DIFFERS, "upgrades", "semaphores", budget=100),
     ),
 )
