@@ -20,6 +20,7 @@ from coterie.machine.invariants import summary
 from coterie.machine.kernel.entry import Origin
 from coterie.machine.kernel.events import EventLog
 from coterie.machine.machine import Machine
+from coterie.node.capacity import LOG_PART
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission
@@ -122,7 +123,7 @@ class GuardedReplica:
 def _settings(host: Host) -> NodeSettings:
     """Return settings with small segments and chunks, for frequent rotations and transfers."""
     plan = host.world.plan
-    entries = plan.snapshot_entries
+    entries, memory_max = plan.snapshot_entries, 1 << 30
     rng = random.Random(f"{plan.seed}/priority {host.name} {host.boot}")
     return NodeSettings(
         node=host.name,
@@ -139,7 +140,7 @@ def _settings(host: Host) -> NodeSettings:
         leader_priority=rng.randrange(3) if plan.priorities else 0,
         priority_after=0.5,
         access=plan.principals,
-        memory_max=1 << 30,
+        memory_max=memory_max,
         engine=EngineSettings(
             window=plan.window,
             append_bytes_max=plan.append_bytes_max,
@@ -149,6 +150,8 @@ def _settings(host: Host) -> NodeSettings:
             snapshot_entries=50_000 if entries is None else entries,
             # About the memory of that many entries, so that either limit can be reached first.
             snapshot_bytes=256 * (entries or 50_000),
+            # As on real nodes. Otherwise, the smallest logs could not hold the writes of one restart.
+            transfer_log_bytes=memory_max // LOG_PART,
             kept_entries=(entries or 0) // 4,
             swap_bytes_max=plan.swap_bytes_max,
             snapshot_chunk_bytes=300,
