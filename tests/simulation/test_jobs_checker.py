@@ -42,29 +42,6 @@ def reservations_end_early(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(JobStore, "arm_reservation", hasty)
 
 
-def a_failed_job_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A job that is given up disappears."""
-    give_up = JobStore.give_up
-
-    def careless(self: JobStore, job: Job, reservation: Reservation | None) -> None:
-        give_up(self, job, reservation)
-        self.dequeue(job)
-        del self.jobs.objects[job.id]
-
-    monkeypatch.setattr(JobStore, "give_up", careless)
-
-
-def keys_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A job is stored without its key, so a second put with that key makes a second job."""
-    add = JobStore.add
-
-    def careless(self: JobStore, job: Job) -> None:
-        job.key = None
-        add(self, job)
-
-    monkeypatch.setattr(JobStore, "add", careless)
-
-
 def a_touch_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """The outcome has the remaining time."""
     slip(monkeypatch, "touch", ("now_ms + job.ttr_ms", "reservation.since_ms + job.ttr_ms"))
@@ -93,8 +70,6 @@ def jobs_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
         (delays_are_cut_short, {"no job early"}),
         (dates_are_forgotten, {"no job late"}),
         (reservations_end_early, {"one worker at a time", "jobs"}),
-        (a_failed_job_is_dropped, {"jobs", "no job lost"}),
-        (keys_are_ignored, {"one job per key"}),
         (a_touch_does_nothing, {"a touch gives a whole TTR"}),
         (released_jobs_are_ready_at_once, {"no job early"}),
         (jobs_remain_with_ended_sessions, {"jobs"}),
@@ -110,9 +85,14 @@ def test_a_planted_bug_is_detected(
 
 
 @pytest.mark.parametrize(
-    ("name", "law"),
-    [("jobs-token", "a late token is stale"), ("jobs-cancel", "no worker after a cancel")],
+    ("name", "laws"),
+    [
+        ("jobs-token", {"a late token is stale"}),
+        ("jobs-cancel", {"no worker after a cancel"}),
+        pytest.param("jobs-failed", {"jobs", "no job lost"}, marks=pytest.mark.long),
+        pytest.param("jobs-keys", {"one job per key"}, marks=pytest.mark.long),
+    ],
 )
-def test_a_bug_of_the_zoo_is_detected(name: str, law: str) -> None:
+def test_a_bug_of_the_zoo_is_detected(name: str, laws: set[str]) -> None:
     with planted(ZOO[name]):
-        assert_detected("jobs", {law})
+        assert_detected("jobs", laws)

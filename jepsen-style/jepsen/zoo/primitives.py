@@ -339,8 +339,14 @@ def _timed_out_dropped() -> Off:
 
 
 def _keys_of_jobs_ignored() -> Off:
-    """Two jobs with the same key exist at the same time."""
-    return replaced(Tube, job_of=lambda self, key: None)
+    """A job is stored without its key, so a second put with that key makes a second job."""
+    add = JobStore.add
+
+    def careless(self: JobStore, job: Job) -> None:
+        job.key = None
+        add(self, job)
+
+    return replaced(JobStore, add=careless)
 
 
 def _group_limit_exceeded() -> Off:
