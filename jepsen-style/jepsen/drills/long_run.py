@@ -19,7 +19,7 @@ from jepsen.drills.sites import Site
 
 ROUNDS: Final = 3
 ROUND_MINUTES: Final = 20
-BACKLOG: Final = 500_000
+BACKLOG: Final = 1_500_000
 
 _GROWTH_MAX: Final = 1.1
 _NOISE: Final = {"memory": 0, "disk": 64, "descriptors": 10, "latency": 2}
@@ -119,7 +119,7 @@ async def _round(drill: Drill, number: int) -> dict[tuple[str, str], float]:
 
 
 async def long_run(drill: Drill) -> None:
-    """An hour with TLS, access control, 500,000 jobs, short programs, and 18 incidents."""
+    """An hour with TLS, access control, 1.5 million jobs, short programs, and 18 incidents."""
     drill.app.spawn(
         loads.short_programs(drill.site, drill.app, 2 * 60 * ROUNDS * ROUND_MINUTES, every_s=0.5)
     )
