@@ -18,10 +18,9 @@ import pytest_asyncio
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc.requests import Request
 from tests.cli.running import Forker
-from tests.docs.comparing import is_shown
-from tests.docs.pages import ELSEWHERE, ROOT, Block, blocks_of, pages, text_of
+from tests.docs.pages import ELSEWHERE, blocks_of, pages, text_of
 from tests.integration.cluster import NAMES, Cluster, started
-from tests.integration.docs.examples import Place, run_console
+from tests.integration.docs.examples import Place, run_page, run_readme, skip_small_ids
 from tests.integration.docs.shell import Shell
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -31,12 +30,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
     """Return the cluster of all pages."""
     async with started(tmp_path_factory.mktemp("docs"), fronts=["gate"]) as cluster:
-        # Only numbers with several digits may differ from a page, and job ids and fencing tokens
-        # depend on earlier pages.
-        async with AsyncClient(cluster.endpoints) as client:
-            for number in range(10):
-                await client.tube("first-ids").put(number)
-            await client.tube("first-ids").purge()
+        await skip_small_ids(cluster.endpoints)
         yield cluster
 
 
@@ -70,24 +64,7 @@ async def test_the_examples_of_a_page_work(
     folder.mkdir()
     variables = {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
     async with Shell(forker.pipes, folder, variables) as shell:
-        before: str | None = None
-        blocks = blocks_of(page, text_of(page))
-        for previous, block in zip([None, *blocks], blocks, strict=False):
-            if previous is not None and previous.language == "typescript" and block.is_output:
-                continue  # tests/integration/clients/test_typescript.py compares it.
-            if block.is_output:
-                assert before is not None, f"{page}:{block.line}: of what is this the output?"
-                assert is_shown(block.text, before), describe(block, block.text, before)
-            elif block.is_run and block.language == "console":
-                await run_console(block, shell, place)
-            elif block.is_run and block.title:
-                (folder / block.title).write_text(place.here(block.text), encoding="utf-8")
-            elif block.is_run:
-                program = folder / f"line-{block.line}.py"
-                program.write_text(place.here(block.text), encoding="utf-8")
-                ran = await shell.run(f"python {program.name}")
-                before = place.there(ran.printed)
-                assert ran.code == 0, describe(block, "exit code 0", f"{ran.code}\n{before}")
+        await run_page(page, text_of(page), shell, place, folder)
 
 
 async def test_the_readme_works_from_top_to_bottom(
@@ -96,20 +73,9 @@ async def test_the_readme_works_from_top_to_bottom(
     """For one user. The cluster of this test stands for that of `make run`."""
     await cluster.repair()
     await end_all_sessions(cluster)
-    place = place_of(cluster)
-    text = (ROOT / "README.md").read_text(encoding="utf-8")
-    text = re.sub(r"(?m)^\$ (make |\. \.venv/).*", "$ true", text)
-    async with Shell(
-        forker.pipes, tmp_path, {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
-    ) as shell:
-        for block in blocks_of("README.md", text):
-            if block.language == "python":
-                (tmp_path / "example.py").write_text(place.here(block.text), encoding="utf-8")
-                ran = await shell.run("python example.py")
-                assert ran.code == 0, ran.printed
-            else:
-                assert block.is_run, block
-                await run_console(block, shell, place)
+    variables = {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
+    async with Shell(forker.pipes, tmp_path, variables) as shell:
+        await run_readme(shell, place_of(cluster), tmp_path)
 
 
 async def test_all_metrics_are_documented(cluster: Cluster) -> None:
@@ -134,11 +100,6 @@ def place_of(cluster: Cluster) -> Place:
         for number, name in enumerate(NAMES, start=1)
     }
     return Place({**ports, ".coterie/": f"{cluster.folder}/"})
-
-
-def describe(block: Block, shown: str, printed: str) -> str:
-    """Return a readable description."""
-    return f"{block.page}:{block.line}\n--- shown\n{shown}\n--- printed\n{printed}"
 
 
 async def end_all_sessions(cluster: Cluster) -> None:
