@@ -41,7 +41,7 @@ run: $(RUNTIME) ## a cluster of three nodes on this machine, at 127.0.0.1:7101 t
 	@exec $(BIN)/coterie dev
 
 .PHONY: demo
-demo: $(RUNTIME) ## a guided tour: a cluster, a lock, a leader killed, nothing lost
+demo: $(RUNTIME) ## a guided tour: a lock and a job survive a killed leader, and a schedule fails
 	@exec $(BIN)/coterie demo
 
 # --- testing ----------------------------------------------------------------------------------

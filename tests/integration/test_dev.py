@@ -247,6 +247,23 @@ async def test_demo() -> None:
     assert (code, err) == (0, "")
     for text in ("leader: ", "kill -9", "still session", "no longer valid", "coterie dev"):
         assert text in out
+    assert re.search(r"(?s)kill -9.*Welcome, Ann.*failed with OSError.*dashboard.* http://", out)
+
+
+async def test_demo_waits_in_a_terminal() -> None:
+    """Its dashboard has the failed schedule until the user presses Enter."""
+    keyboard, terminal = os.openpty()
+    try:
+        async with coterie("demo", "--pace", "0", stdin=terminal) as process:
+            shown = "\n".join(await lines_until(process, "press Enter"))
+            [url] = re.findall(r"the dashboard shows the failure: (\S+)/", shown)
+            async with AsyncClient(url) as client:
+                assert (await client.schedule("shop.schedules/report").show()).failing
+            os.write(keyboard, b"\n")
+            assert await process.wait() == 0
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
 
 
 async def test_status(cluster: LocalCluster) -> None:

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
+import logging
 import signal
+import sys
 import tempfile
+import textwrap
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,14 +22,17 @@ from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
     from coterie.client.aio import AsyncClient
+    from coterie.client.functions.app import App
     from coterie.launcher.cluster import LocalCluster
 
 EPILOG = """
-The demo starts three nodes in a temporary folder and on free ports, acquires a lock, kills the leader,
-and shows that the lock is still held. Exit code 0 if all steps succeeded.
+The demo starts three nodes in a temporary folder and on free ports, acquires a lock, puts a job, and kills the
+leader. The lock is still held, and the job runs. Then a schedule fails. In a terminal, the demo waits so that you can
+look at that failure in the dashboard. Exit code 0 if all steps succeeded.
 """
 
 LOCK = "orders"
+SCHEDULE = "shop.schedules/report"
 STEP_TIMEOUT_S = 20.0
 
 
@@ -36,7 +43,7 @@ class DemoFailed(Exception):
 @click.command("demo", epilog=EPILOG)
 @setting("--pace pace_s", click.FloatRange(0, 10), 0.7, "Pause between the steps, in seconds.")
 def command(pace_s: float) -> None:
-    """Show in a few seconds how a cluster survives the loss of its leader."""
+    """Show in a few seconds how a lock and a job survive the loss of the leader."""
     from coterie.launcher.cluster import CannotStart
 
     try:
@@ -76,18 +83,25 @@ class Tour:
 
     async def run(self) -> None:
         """Run all steps."""
+        from coterie.client.functions.app import App
+
         await self._start()
         leader = await self._ensure_leader_is_not("n3")
+        app = App("shop", endpoints=[self._cluster.members["n3"].url])
         async with (
             self._client("n1" if leader != "n1" else "n2") as first,
             self._client("n2") as second,
             self._client("n3") as third,
         ):
-            session = await self._open(first)
-            grant = await self._lock(second, session)
-            await self._kill(leader)
-            await self._check_holder(third, grant)
-            await self._pass_on(third, session, grant)
+            with contextlib.closing(app.client):
+                session = await self._open(first)
+                grant = await self._lock(second, session)
+                job = await self._put(app)
+                await self._kill(leader)
+                await self._check_holder(third, grant)
+                await self._pass_on(third, session, grant)
+                await self._work(app, third, job)
+                await self._fail(app, third)
         await self._stop()
 
     async def _start(self) -> None:
@@ -129,6 +143,23 @@ class Tour:
         grant = await second.acquire(session.session, LOCK)
         self._print(f"acquired with fencing token {grant.token}; every grant has a larger one")
         return grant
+
+    async def _put(self, app: App) -> int:
+        await self._step("Write two functions, and put a job that calls the first.")
+
+        @app.job(keep="1h")
+        def welcome(name: str) -> str:
+            return f"Welcome, {name}"
+
+        @app.job(cron="0 3 * * *", max_failures=1)
+        def report() -> None:
+            raise OSError("the database is down")
+
+        for function in (welcome, report):
+            self._print(textwrap.dedent(inspect.getsource(function)))
+        put = await welcome.aput("Ann")
+        self._print(f'welcome.put("Ann") has stored job {put.job}; no worker runs yet')
+        return put.job
 
     async def _kill(self, leader: str) -> None:
         await self._step(f"Kill {leader}, the leader (kill -9).")
@@ -181,6 +212,27 @@ class Tour:
                 await asyncio.sleep(0.02)
                 waiters = (await client.lock(LOCK).show()).waiters
 
+    async def _work(self, app: App, third: AsyncClient, job: int) -> None:
+        await self._step("Start a worker. The job has survived the leader too.")
+        await _run_ready_jobs(app)
+        view = await third.tube(app.name).job(job)
+        if view.state != "done":
+            raise DemoFailed(f"the worker has not finished the job: {view}")
+        self._print(f"job {job} is done, and has returned {view.result!r}")
+
+    async def _fail(self, app: App, third: AsyncClient) -> None:
+        await self._step("The cluster starts the report each night at 3:00. Run it now.")
+        await third.schedule(SCHEDULE).run()
+        await _run_ready_jobs(app)
+        error = (await third.schedule(SCHEDULE).show()).last_error
+        if error is None:
+            raise DemoFailed("the schedule has no error")
+        self._print(f"it has failed with {error.type}: {error.message}")
+        self._print(f"the dashboard shows the failure: {self._cluster.members['n3'].url}/")
+        if sys.stdin.isatty():
+            self._print("press Enter when you have seen it")
+            await _until_enter()
+
     async def _stop(self) -> None:
         await self._step("Stop the nodes. They complete the requests in progress first.")
         killed = await self._cluster.stop()
@@ -199,7 +251,24 @@ class Tour:
         click.echo(f"\n{self._number}. {text}")
 
     def _print(self, text: str) -> None:
-        click.echo(f"   {text}")
+        click.echo(textwrap.indent(text, "   "))
+
+
+async def _run_ready_jobs(app: App) -> None:
+    # The tour reports the error of a job itself, so the worker need not print its traceback.
+    logging.getLogger("coterie").addHandler(logging.NullHandler())
+    await asyncio.to_thread(app.worker(burst=True).run)
+
+
+async def _until_enter() -> None:
+    """Wait for a line from the terminal. Unlike a thread that reads it, Ctrl-C can cancel this."""
+    loop, pressed = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(sys.stdin, pressed.set)
+    try:
+        await pressed.wait()
+    finally:
+        loop.remove_reader(sys.stdin)
+    sys.stdin.readline()
 
 
 def _interrupt() -> None:
