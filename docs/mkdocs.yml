@@ -3,7 +3,7 @@
 # Use only features that mkdocs-material and zensical share: no plugins except those below, and no scripts,
 # fonts or images from other hosts. The pages must also read well on GitHub: see "Pages" in CONTRIBUTING.md.
 site_name: Coterie
-site_description: Sessions, locks and queues that survive the loss of a node
+site_description: Locks, background jobs and schedules that survive the loss of a machine
 docs_dir: pages
 site_dir: ../site
 use_directory_urls: false
@@ -93,50 +93,79 @@ validation:
     absolute_links: warn
     unrecognized_links: warn
 
+# Tutorials teach by building something. Guides solve one problem each, with the usual case first. The reference
+# has the exact rules, each once. Explanations give the reasons. See "Pages" in CONTRIBUTING.md.
 nav:
-  - Getting started:
-      - Overview: index.md
+  - Overview: index.md
+  - Tutorials:
       - quickstart.md
-      - dashboard.md
+      - Jobs for Flask or FastAPI: tutorials/functions.md
+      - Tasks and locks for Django: tutorials/django.md
+      - A billing service: tutorials/billing.md
+      - A device lab: tutorials/lab.md
+      - A ticket sale: tutorials/sale.md
+  - Guides:
       - choosing.md
-      - tutorial.md
-      - tutorials/lab.md
-      - tutorials/sale.md
-      - tutorials/functions.md
-      - tutorials/django.md
-      - incidents.md
+      - Background work:
+          - functions.md
+          - primitives/jobs.md
+          - primitives/schedules.md
+          - primitives/tasks.md
+      - Locks and shared resources:
+          - primitives/locks.md
+          - fencing-kit.md
+          - primitives/sessions.md
+          - primitives/elections.md
+          - primitives/semaphores.md
+          - primitives/tickets.md
+          - primitives/rooms.md
+          - primitives/watch.md
+          - primitives/explain.md
+      - Languages:
+          - sdk.md
+          - testing.md
+          - go.md
+          - typescript.md
+          - openapi.md
+      - Recipes:
+          - recipes/index.md
+          - Existing schedulers: recipes/schedulers.md
+          - recipes/fastapi.md
+          - recipes/gate.md
+          - recipes/dramatiq.md
+          - recipes/kubernetes.md
+          - recipes/deployments.md
+          - recipes/ci.md
+      - Running a cluster:
+          - systemd.md
+          - containers.md
+          - operations.md
+          - access.md
+          - sizing.md
+          - memory.md
+          - dashboard.md
+          - opentelemetry.md
+          - rehearsal.md
+          - kubernetes-restore.md
+      - Migration:
+          - migration/index.md
+          - migration/beanstalkd.md
+          - migration/goyaad.md
+          - migration/ticketd.md
+          - migration/session-queue.md
+          - migration/go-session-lock.md
+          - migration/sync.md
+          - primitives/fifos.md
       - troubleshooting.md
-      - guarantees.md
-      - proof.md
-      - glossary.md
-  - Concepts:
-      - concepts/sessions.md
-      - concepts/holds.md
-      - concepts/fencing.md
-      - concepts/failover.md
-      - concepts/queues.md
-      - concepts/consistency.md
-      - concepts/retries.md
-  - Primitives:
-      - primitives/sessions.md
-      - primitives/locks.md
-      - primitives/semaphores.md
-      - primitives/tickets.md
-      - primitives/fifos.md
-      - primitives/rooms.md
-      - primitives/jobs.md
-      - primitives/schedules.md
-      - primitives/tasks.md
-      - primitives/elections.md
-      - primitives/watch.md
-      - primitives/explain.md
-      - reference/jobs.md
-  - Python:
-      - sdk.md
-      - functions.md
-      - fencing-kit.md
-      - Testing with pytest: testing.md
-      - reference/sdk.md
+  - Reference:
+      - Exact rules:
+          - reference/locks.md
+          - reference/jobs.md
+          - reference/schedules.md
+          - reference/tasks.md
+          - reference/django.md
+          - reference/sdk.md
+          - reference/errors.md
       - Python reference:
           - reference/python/index.md
           - Client: reference/python/client.md
@@ -152,41 +181,6 @@ nav:
           - Fencing: reference/python/fencing.md
           - OpenTelemetry: reference/python/otel.md
           - Test clusters: reference/python/testing.md
-  - Go: go.md
-  - TypeScript: typescript.md
-  - Recipes:
-      - recipes/index.md
-      - recipes/scheduler.md
-      - recipes/celery-beat.md
-      - recipes/django.md
-      - recipes/fastapi.md
-      - recipes/gate.md
-      - recipes/cron.md
-      - recipes/gocron.md
-      - recipes/node-cron.md
-      - recipes/dramatiq.md
-      - recipes/shedlock.md
-      - recipes/kubernetes.md
-      - recipes/deployments.md
-      - recipes/ci.md
-  - Operations:
-      - operations.md
-      - sizing.md
-      - systemd.md
-      - containers.md
-      - kubernetes-restore.md
-      - rehearsal.md
-      - access.md
-      - Operations reference:
-          - reference/nodes.md
-          - reference/members.md
-          - reference/recovery.md
-          - reference/access.md
-          - reference/shares.md
-      - Settings: reference/settings.md
-      - reference/warnings.md
-      - reference/metrics.md
-      - OpenTelemetry: opentelemetry.md
       - Command line:
           - reference/cli/index.md
           - coterie backup: reference/cli/backup.md
@@ -226,16 +220,26 @@ nav:
           - coterie worker: reference/cli/worker.md
           - coterie whoami: reference/cli/whoami.md
           - coterie usage: reference/cli/usage.md
-      - HTTP API: reference/http.md
-      - openapi.md
-      - Channel protocol: reference/channel.md
-      - reference/clients.md
-  - Migration:
-      - migration/index.md
-      - coming-from.md
-      - migration/ticketd.md
-      - migration/sync.md
-      - migration/session-queue.md
-      - migration/goyaad.md
-      - migration/beanstalkd.md
-      - migration/go-session-lock.md
+      - reference/http.md
+      - Operations:
+          - reference/settings.md
+          - reference/warnings.md
+          - reference/metrics.md
+          - reference/nodes.md
+          - reference/members.md
+          - reference/recovery.md
+          - reference/access.md
+          - reference/shares.md
+      - For authors of clients:
+          - reference/clients.md
+          - Channel protocol: reference/channel.md
+      - glossary.md
+  - Explanation:
+      - guarantees.md
+      - concepts/fencing.md
+      - concepts/failover.md
+      - concepts/queues.md
+      - concepts/consistency.md
+      - concepts/retries.md
+      - proof.md
+      - Comparison with other systems: coming-from.md

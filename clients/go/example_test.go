@@ -41,7 +41,6 @@ func ExampleClient_NewSession() {
 }
 
 // [end:sessions]
-// [start:locks]
 
 func ExampleClient_Lock() {
 	ctx, client := connect()
@@ -62,7 +61,6 @@ func ExampleClient_Lock() {
 	// true
 }
 
-// [end:locks]
 // [start:semaphores]
 
 func ExampleClient_Acquire() {
@@ -143,7 +141,6 @@ func ExampleClient_NewCandidate() {
 }
 
 // [end:elections]
-// [start:jobs]
 
 func ExampleClient_NewWorker() {
 	ctx, client := connect()
@@ -173,9 +170,6 @@ func ExampleClient_NewWorker() {
 	}
 	// Output: ann
 }
-
-// [end:jobs]
-// [start:schedules]
 
 func ExampleCall_schedule() {
 	ctx, client := connect()
@@ -215,9 +209,6 @@ func ExampleCall_schedule() {
 	// Output: weekly-go pdf
 }
 
-// [end:schedules]
-// [start:tasks]
-
 func ExampleClient_NewRunner() {
 	ctx, client := connect()
 	defer client.Close()
@@ -246,7 +237,6 @@ func ExampleClient_NewRunner() {
 	// Output: import 7 s3://in/7
 }
 
-// [end:tasks]
 // [start:watch]
 
 func ExampleClient_WatchAfter() {

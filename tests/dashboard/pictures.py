@@ -6,6 +6,8 @@ import asyncio
 import contextlib
 import hashlib
 import io
+import os
+import sys
 import tempfile
 import time
 from pathlib import Path
@@ -17,9 +19,11 @@ from playwright.async_api import Page, Route
 from coterie.gateway.server import Gateway
 from coterie.testing.local_node import LocalNode
 from coterie.testing.processes import ProcessCluster
+from jepsen.progress import until
 from tests.browser import open_page
 from tests.dashboard import traffic
 from tests.dashboard.shop import PAGES, Shop, sign_in, visit
+from tests.docs.pages import blocks_of, text_of
 from tests.gateway.conftest import Api
 
 FOLDER = Path(__file__).parents[2] / "docs/pages/assets/dashboard"
@@ -92,7 +96,35 @@ async def take(cluster: ProcessCluster) -> None:
         await save(page, "cluster")
 
 
+async def take_first_failure(cluster: ProcessCluster, folder: Path) -> None:
+    """Run the jobs of the quick start, and take a picture of the schedule that fails."""
+    blocks = blocks_of("quickstart.md", text_of("quickstart.md"))
+    [shop] = [block.text for block in blocks if block.title == "shop.py"]
+    (folder / "shop.py").write_text(shop)
+    url, name = cluster.url_of("leader"), "shop.schedules/report"
+    command = (sys.executable, "-m", "coterie", "worker", "shop:app")
+    environ = os.environ | {"COTERIE_ENDPOINTS": url}
+    worker = await asyncio.create_subprocess_exec(*command, cwd=folder, env=environ)
+    try:
+        async with cluster.async_client() as client, open_page() as page:
+
+            async def has_failed() -> bool:
+                return any(schedule.failures for schedule in await client.schedules())
+
+            await until(has_failed, "the schedule to fail")
+            await page.set_viewport_size({"width": 1200, "height": 505})
+            await page.goto(url)
+            await visit(page, f"schedule?name={name}", name)
+            await page.get_by_text("the database is down").first.wait_for()
+            await save(page, "first-failure", None)
+    finally:
+        worker.terminate()
+        await worker.wait()
+
+
 if __name__ == "__main__":
     FOLDER.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as data, ProcessCluster(Path(data), access=True) as nodes:
         asyncio.run(take(nodes))
+    with tempfile.TemporaryDirectory() as data, ProcessCluster(Path(data)) as nodes:
+        asyncio.run(take_first_failure(nodes, Path(data)))

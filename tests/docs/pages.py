@@ -4,7 +4,8 @@ The language of a block determines how it is tested. In a `console` block, text 
 command, a line that ends with a backslash continues on the next one, and other lines are output. A
 `python` block is a program; its output is in the next block of class `output`. Other blocks, and
 those of class `no-run`, are not executed. A program after a line such as **`shop.py`** is saved under
-this name, for later commands.
+this name, for later commands. Output that ends with the line `^C` is that of a program which runs until
+the reader presses Ctrl-C.
 """
 
 from __future__ import annotations

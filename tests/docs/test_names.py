@@ -34,7 +34,9 @@ KINDS: dict[str, tuple[type, ...]] = {
     "leadership": (coterie.types.AsyncCandidacy,),
     "leading": (coterie.types.AsyncCandidacy,),
 }
-_USE = re.compile(rf"(?<![\w./-])({'|'.join(KINDS)})\.(?!(?:py|md|go|log)\b)([a-z_]+)\b(?![./-]\w)")
+_USE = re.compile(
+    rf"(?<![\w./-])({'|'.join(KINDS)})\.(?!(?:py|md|go|log|json)\b)([a-z_]+)\b(?![./-]\w)"
+)
 
 
 @cache

@@ -37,6 +37,7 @@ SHOWN = {
     "html",
     "dockerfile",
     "crontab",
+    "sh",
     "go",
     "typescript",
 }
@@ -44,8 +45,10 @@ SHOWN = {
 # Number of blocks per page that are not executed, with the reason.
 NOT_RUN = {
     "quickstart.md": 1,  # installation, and the start of the cluster that the tests use
-    # full memory; a folder of backups; a restore; starts a further node; a lost disk; a new address
-    "operations.md": 6,
+    # a folder of backups; a restore; starts a further node; a lost disk; a new address
+    "operations.md": 5,
+    "memory.md": 1,  # full memory
+    "tutorials/django.md": 4,  # files of the project in tests/integration/recipes/test_django.py
     "reference/recovery.md": 1,  # the loss of a majority
     # `make deploy-test` runs them, except for the network faults: see tests/deploy/test_cut.py.
     "systemd.md": 13,
@@ -104,11 +107,12 @@ def test_all_settings_are_documented() -> None:
 
 @pytest.mark.parametrize("page", PRIMITIVES)
 def test_pages_of_primitives_are_complete(page: str) -> None:
-    """With examples for Python, curl and shell, errors, and limits."""
+    """With examples for Python, curl and shell. Errors and limits are there, or in a reference that it links to."""
     text = text_of(page)
     assert [tab for tab in TABS if f"<summary>{tab}</summary>" not in text] == []
-    for heading in ("## Troubleshooting", "## Limits"):
-        assert heading in text, heading
+    details = re.findall(r"\[\w[\w ]* in detail\]\(\.\./(reference/\w+\.md)", text)
+    for heading in ("## Errors", "## Limits"):
+        assert any(heading in text_of(each) for each in (page, *details)), heading
     # Each tab has an executable example, or includes one that the tests of its client run.
     for tab in re.findall(r"(?s)<details.*?</details>", text):
         blocks = blocks_of(page, tab)

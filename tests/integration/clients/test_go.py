@@ -17,6 +17,8 @@ from jepsen.tools.go_programs import CLIENT, ROOT
 from tests.docs.pages import blocks_of, commands_of
 from tests.integration.clients.suite import assert_conforms
 from tests.integration.cluster import started
+from tests.integration.docs.examples import Place, output_in_guide, run_command
+from tests.integration.docs.shell import Shell
 
 
 @pytest.fixture(scope="module")
@@ -58,6 +60,17 @@ async def test_the_tests_and_examples_pass(environment: dict[str, str], tmp_path
         await asyncio.to_thread(
             run, "go test -count=1 -vet=off ./...", go_programs.with_race_detector(variables)
         )
+
+
+@pytest.mark.parametrize("name", sorted(folder.name for folder in CLIENT.glob("examples/*")))
+async def test_example(
+    environment: dict[str, str], coterie: VirtualCluster, name: str, tmp_path: Path
+) -> None:
+    """It prints the output that its page shows."""
+    shown = output_in_guide(name, CLIENT / "examples" / name / "main.go")
+    run(f"go build -o '{tmp_path}/example' ./examples/{name}", environment)
+    async with Shell(tmp_path, tmp_path, {"COTERIE_ENDPOINTS": coterie.url}) as shell:
+        await run_command("./example", shown, shell, Place({}), name)
 
 
 def test_the_readme_works(

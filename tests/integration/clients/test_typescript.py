@@ -23,9 +23,11 @@ from jepsen.tools import node_programs
 from jepsen.tools.node_programs import CLIENT
 from tests.browser import open_page
 from tests.cli.test_tls import pass_on
-from tests.docs.pages import blocks_of, commands_of, text_of
+from tests.docs.pages import blocks_of, commands_of
 from tests.integration.clients.suite import assert_conforms
 from tests.integration.cluster import NAMES, Cluster, started
+from tests.integration.docs.examples import Place, output_in_guide, run_command
+from tests.integration.docs.shell import Shell
 
 in_module_loop = pytest.mark.asyncio(loop_scope="module")
 
@@ -137,15 +139,12 @@ async def test_with_a_cluster(package: Path, cluster: Cluster, tmp_path: Path) -
 
 @in_module_loop
 @pytest.mark.parametrize("name", sorted(file.stem for file in CLIENT.glob("examples/*.ts")))
-async def test_example(package: Path, cluster: Cluster, name: str) -> None:
+async def test_example(package: Path, cluster: Cluster, name: str, tmp_path: Path) -> None:
     """It prints the output that its page shows."""
-    page = f"primitives/{name}.md"
-    blocks = blocks_of(page, text_of(page))
-    source = (CLIENT / "examples" / f"{name}.ts").read_text().strip()
-    [at] = [at for at, block in enumerate(blocks) if block.text == source]
-    command = f"node dist/examples/{name}.js"
-    printed = await output_of(command, package, COTERIE_ENDPOINTS=endpoints_of(cluster))
-    assert printed == blocks[at + 1].text
+    shown = output_in_guide(name, CLIENT / "examples" / f"{name}.ts")
+    variables = {"COTERIE_ENDPOINTS": endpoints_of(cluster), "COTERIE_ACCESS_TOKEN": ROOT_TOKEN}
+    async with Shell(tmp_path, package, variables) as shell:
+        await run_command(f"node dist/examples/{name}.js", shown, shell, Place({}), name)
 
 
 @in_module_loop

@@ -12,6 +12,8 @@ import itertools
 import os
 import signal
 import sys
+import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple, Self
 
@@ -19,6 +21,8 @@ from coterie.launcher import processes
 
 # A limit for commands that hang. One line of a page can wait a minute for each of several nodes.
 ONE_COMMAND_S_MAX = 300.0
+# A limit for programs that run until Ctrl-C, and never print what the page shows.
+OUTPUT_WITHIN_S = 90.0
 
 FUNCTIONS = """
 ask_forker() {
@@ -88,11 +92,27 @@ class Shell:
             os.killpg(self._process.pid, signal.SIGKILL)
         await self._process.communicate()
 
+    async def run_until(self, command: str, is_enough: Callable[[str], bool]) -> Ran:
+        """Run one program until its output is enough, or it ends. Then press Ctrl-C, and wait for its end."""
+        printed = self._new_file()
+        printed.touch()
+        # Without `env`, a process in the background would ignore SIGINT.
+        await self.run(
+            f'env --default-signal=INT PYTHONUNBUFFERED=1 {command} >> "{printed}" 2>&1 &'
+        )
+        deadline = time.monotonic() + OUTPUT_WITHIN_S
+        while not is_enough(printed.read_text()) and time.monotonic() < deadline:
+            if (await self.run("kill -0 $!")).code != 0:
+                break
+            await asyncio.sleep(0.1)
+        ended = await self.run("kill -INT $!; wait $!")
+        return Ran(ended.code, printed.read_text())
+
     async def run(self, command: str) -> Ran:
         """Run a command. `$?` has the exit code of the previous one."""
         assert self._process is not None
         assert self._process.stdout is not None
-        printed = self._pipes / f"printed.{self._folder.name}.{next(self._numbers)}"
+        printed = self._new_file()
         self._send(
             f'(exit $code); {{ {command}\n}} >> "{printed}" 2>&1 < /dev/null; code=$?; echo $code\n'
         )
@@ -103,6 +123,9 @@ class Shell:
             raise AssertionError(f"it does not end: {command}\n{printed.read_text()}") from None
         assert response.strip().isdigit(), f"it ended the shell: {command}"
         return Ran(int(response), printed.read_text(encoding="utf-8", errors="replace"))
+
+    def _new_file(self) -> Path:
+        return self._pipes / f"printed.{self._folder.name}.{next(self._numbers)}"
 
     def _send(self, text: str) -> None:
         assert self._process is not None

@@ -58,7 +58,7 @@ async def test_the_examples_of_a_page_work(
 ) -> None:
     """In order. The output must match the page."""
     await cluster.repair()
-    await end_all_sessions(cluster)
+    await clear(cluster)
     place = place_of(cluster)
     folder = tmp_path / re.sub(r"\W", "-", page)
     folder.mkdir()
@@ -72,7 +72,7 @@ async def test_the_readme_works_from_top_to_bottom(
 ) -> None:
     """For one user. The cluster of this test stands for that of `make run`."""
     await cluster.repair()
-    await end_all_sessions(cluster)
+    await clear(cluster)
     variables = {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
     async with Shell(forker.pipes, tmp_path, variables) as shell:
         await run_readme(shell, place_of(cluster), tmp_path)
@@ -102,15 +102,22 @@ def place_of(cluster: Cluster) -> Place:
     return Place({**ports, ".coterie/": f"{cluster.folder}/"})
 
 
-async def end_all_sessions(cluster: Cluster) -> None:
-    """End all sessions, so that pages do not affect each other."""
+async def clear(cluster: Cluster) -> None:
+    """Remove all sessions, schedules, tasks and jobs, so that pages do not affect each other."""
     async with AsyncClient([cluster.members[name].url for name in NAMES]) as client:
-        while sessions := await listed(client):
+        while sessions := await listed(client, "sessions", "session"):
             for session in sessions:
                 await client.revoke_session(session, force=True)
+        for name in await listed(client, "schedules", "name"):
+            await client.schedule(name).delete()
+        for name in await listed(client, "pools", "pool"):
+            await client.pool(name).delete()
+        for name in await listed(client, "tubes", "tube"):
+            await client.tube(name).purge()
+            await client.tube(name).configure(group_limit=None, rate=None, max_failures=None)
 
 
-async def listed(client: AsyncClient) -> list[str]:
-    """Return the ids of all sessions."""
-    answer = await client.call(Request("GET", "/v1/sessions"))
-    return [session["session"] for session in answer.body["sessions"]]
+async def listed(client: AsyncClient, kind: str, member: str) -> list[str]:
+    """Return the names or ids of all objects of a kind."""
+    answer = await client.call(Request("GET", f"/v1/{kind}"))
+    return [each[member] for each in answer.body[kind]]
