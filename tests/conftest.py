@@ -39,7 +39,7 @@ LONG = re.compile(
         | cli/run/test_work
         | client/workers/test_signals
         | dashboard/test_(browser|files|overview)
-        | deploy/test_(cut|dockerfile|kubernetes)
+        | deploy/test_(cut|dockerfile|kubernetes|release|workflows)
         | django/test_(claims|maintenance_tasks|wagtail)
         | docs/test_site
         | fronts/test_(beanstalkd_differential|goyaad_go)

@@ -36,8 +36,9 @@ def project(tmp_path: Path) -> Path:
     """Return a copy of the recipe with its packages."""
     folder = shutil.copytree(RECIPES / "node_cron", tmp_path / "project")
     shutil.copytree(node_programs.packages(RECIPES / "node_cron"), folder / "node_modules")
-    (folder / "node_modules/@coterie").mkdir()
-    (folder / "node_modules/@coterie/client").symlink_to(node_programs.client())
+    client = folder / "node_modules/@coterie/client"
+    client.parent.mkdir()
+    client.symlink_to(node_programs.client())
     return folder
 
 
