@@ -16,7 +16,7 @@ PATHS = {
     "clients": r"(integration/)?clients/",
     "cli": r"(cli|launcher)/|integration/test_dev",
     "dashboard": r"dashboard/",
-    "deploy": r"deploy/|test_installing|integration/test_prometheus",
+    "deploy": r"deploy/|test_installing|integration/test_(dist|prometheus)",
     "docs": r"(integration/)?docs/",
     "recipes": r"integration/recipes/",
     "jepsen": r"jepsen/",

@@ -1,22 +1,17 @@
-"""Install Coterie from a checkout with the oldest supported pip and dependencies, and from its wheel."""
+"""Install Coterie from a checkout with the oldest supported pip and dependencies."""
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 import os
-import re
 import shutil
 import subprocess
 import sys
 import venv
 import zipfile
-from importlib import metadata
 from pathlib import Path
 
 import pytest
-
-from coterie.gateway.routes.dashboard import FOLDER
 
 ROOT = Path(__file__).parents[1]
 OLDEST_PIP = Path(sys.prefix) / "oldest-pip"
@@ -102,63 +97,6 @@ def test_new_releases_do_not_break_the_lock_files(tmp_path: Path) -> None:
         check=True,
     )
     assert {"plugin==1.0", "tool==1.0", "helper==1.0", "pip==22.3.1"} <= set(listed.stdout.split())
-
-
-def copy_locked(packages: Path) -> None:
-    """Copy the distributions of the runtime lock from this environment."""
-    lock = (ROOT / "requirements/run.lock").read_text(encoding="utf-8")
-    for name in re.findall(r"^([\w.-]+)==", lock, re.MULTILINE):
-        # Some are for other platforms.
-        with contextlib.suppress(metadata.PackageNotFoundError):
-            found = metadata.distribution(name)
-            for file in found.files or ():
-                if ".." not in file.parts:
-                    (packages / file).parent.mkdir(parents=True, exist_ok=True)
-                    shutil.copy2(file.locate(), packages / file)
-
-
-def test_the_wheel_alone_runs_a_node_and_the_sdk(tmp_path: Path) -> None:
-    """Only the runtime lock is installed, and the user has a module named `cluster`."""
-
-    def run(*command: str | Path) -> str:
-        done = subprocess.run(
-            command, cwd=tmp_path, env=environ, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
-    environ = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-    # An environment that uv has made has no pip.
-    venv.create(tmp_path / "installer", symlinks=True, with_pip=True)
-    pip_for = (tmp_path / "installer" / "bin" / "pip", "--python")
-    build = (*pip_for, sys.executable, "wheel", "--no-deps", "--no-build-isolation")
-    run(*build, "--wheel-dir", tmp_path / "dist", ROOT)
-    (wheel,) = (tmp_path / "dist").glob("coterie-*.whl")
-    with zipfile.ZipFile(wheel) as packed:
-        tops = {name.partition("/")[0] for name in packed.namelist()}
-        dashboard = {f"coterie/{file.relative_to(FOLDER.parent)}" for file in FOLDER.rglob("*.*")}
-        assert dashboard <= set(packed.namelist())
-    assert sorted(top for top in tops if not top.endswith(".dist-info")) == ["coterie"]
-
-    venv.create(tmp_path / "env", symlinks=True)
-    python = tmp_path / "env" / "bin" / "python"
-    copy_locked(tmp_path / "env" / "lib" / f"python3.{sys.version_info.minor}" / "site-packages")
-    pip = (*pip_for, python)
-    run(*pip, "install", "--quiet", "--no-deps", wheel)
-    run(*pip, "check")
-
-    (tmp_path / "cluster.py").write_text("raise ImportError('a module of the user')\n")
-    (tmp_path / "use.py").write_text(
-        "from pathlib import Path\n"
-        "from coterie import Client\n"
-        "from coterie.testing import ProcessCluster\n"
-        "with ProcessCluster(Path('nodes'), nodes=1) as cluster, cluster.client() as client:\n"
-        "    with client.session(ttl='10s') as session, session.lock('orders') as lock:\n"
-        "        print('token', lock.token)\n",
-        encoding="utf-8",
-    )
-    assert run(python, "use.py").startswith("token ")
-    assert run(tmp_path / "env" / "bin" / "coterie", "--version").startswith("coterie")
 
 
 # They use each dependency, also in the processes of a real cluster.

@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -32,12 +32,15 @@ def clean_environ(**more: str) -> dict[str, str]:
 
 @contextlib.asynccontextmanager
 async def coterie(
-    *arguments: str, environ: dict[str, str] | None = None, **more: Any
+    *arguments: str,
+    environ: dict[str, str] | None = None,
+    program: Sequence[str] = COMMAND,
+    **more: Any,
 ) -> AsyncIterator[asyncio.subprocess.Process]:
     """Start `coterie`, and kill it and all processes that it has started at the end."""
     marked = {**(clean_environ() if environ is None else environ), MARK: uuid.uuid4().hex}
     process = await asyncio.create_subprocess_exec(
-        *COMMAND,
+        *program,
         *arguments,
         env=marked,
         stdin=more.pop("stdin", asyncio.subprocess.PIPE),
