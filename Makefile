@@ -240,9 +240,8 @@ docs-serve: $(DOCS) ## show the documentation at http://127.0.0.1:8000, rebuilt 
 
 DIST = dist
 
-# mkdocstrings formats the signatures of the site only if ruff is installed, which is in $(TESTING).
 .PHONY: dist
-dist: $(DOCS) $(TESTING) ## build the wheel, the source package, the npm package and the site into dist/ (needs Git and npm)
+dist: $(DOCS) ## build the wheel, the source package, the npm package and the site into dist/ (needs Git and npm)
 	@NO_MKDOCS_2_WARNING=1 $(BIN)/python deploy/release.py dist '$(DIST)'
 
 # --- maintenance ------------------------------------------------------------------------------

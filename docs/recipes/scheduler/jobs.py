@@ -34,18 +34,18 @@ def make_ledger() -> None:
     """Create the table of the job, and the table with the newest fencing token."""
     with closing(sqlite3.connect(LEDGER, timeout=30)) as db, db:
         db.execute(fencing.SQL_TABLE)
-        db.execute("CREATE TABLE IF NOT EXISTS runs (slot TEXT, token BIGINT, pid INTEGER)")
+        db.execute("CREATE TABLE IF NOT EXISTS runs (tick TEXT, token BIGINT, pid INTEGER)")
 
 
 def report(leading) -> None:
     """Run the job. A worker that was paused and has lost the election cannot write."""
     # Raises LockLost if the local clock shows that the leadership has expired.
     token = leading.token
-    slot = datetime.now(UTC).isoformat(timespec="seconds")
+    tick = datetime.now(UTC).isoformat(timespec="seconds")
     with closing(sqlite3.connect(LEDGER, timeout=30)) as db, db:
         # Raises TokenStale if a later leader has written: nothing is committed.
         fencing.admit_sql(db.cursor(), "report", token)
-        db.execute("INSERT INTO runs VALUES (?, ?, ?)", (slot, token, os.getpid()))
+        db.execute("INSERT INTO runs VALUES (?, ?, ?)", (tick, token, os.getpid()))
 
 
 class FleetScheduler:

@@ -1,4 +1,4 @@
-"""A pool for the workers of Dramatiq, with Redis as their broker."""
+"""A limit for the workers of Dramatiq, with Redis as their broker."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ pytestmark = pytest.mark.asyncio(loop_scope="package")
 WORKER = module("dramatiq", "exports", "--processes=1", "--threads=1")
 
 
-async def test_workers_share_a_pool(cluster: Cluster, tmp_path: Path) -> None:
-    """A message is retried while the pool is full, and gets the slot of a killed worker."""
+async def test_workers_share_a_limit(cluster: Cluster, tmp_path: Path) -> None:
+    """A message is retried while the semaphore is full, and gets the unit of a killed worker."""
     redis = debian_programs.found("redis-server")
     # The path of a socket must be short.
     with tempfile.TemporaryDirectory() as short:

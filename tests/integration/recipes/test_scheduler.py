@@ -1,6 +1,6 @@
 """A scheduler in one of several gunicorn workers: killed, paused, and stopped.
 
-The tests check the output of the workers: tokens never decrease, and no slot runs twice.
+The tests check the output of the workers: tokens never decrease, and no tick runs twice.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ class Fleet:
         self._ledger = ledger
 
     def runs(self) -> list[Run]:
-        """Return slot, token and worker of each run, in order."""
+        """Return tick, token and worker of each run, in order."""
         if not self._ledger.exists():
             return []
         with closing(sqlite3.connect(self._ledger, timeout=30)) as db:
             try:
-                found = db.execute("SELECT slot, token, pid FROM runs ORDER BY rowid").fetchall()
+                found = db.execute("SELECT tick, token, pid FROM runs ORDER BY rowid").fetchall()
             except sqlite3.OperationalError:
                 # The tables do not exist yet.
                 return []
@@ -94,10 +94,10 @@ def check_history(runs: list[Run]) -> None:
     """Check that there was one leader at a time."""
     tokens = [token for _, token, _ in runs]
     assert tokens == sorted(tokens), runs
-    by_slot: dict[str, set[int]] = {}
-    for slot, token, _ in runs:
-        by_slot.setdefault(slot, set()).add(token)
-    assert all(len(tokens) == 1 for tokens in by_slot.values()), runs
+    by_tick: dict[str, set[int]] = {}
+    for tick, token, _ in runs:
+        by_tick.setdefault(tick, set()).add(token)
+    assert all(len(tokens) == 1 for tokens in by_tick.values()), runs
     workers = {(token, pid) for _, token, pid in runs}
     assert len(workers) == len({token for token, _ in workers}), runs
 

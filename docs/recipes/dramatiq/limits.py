@@ -1,4 +1,4 @@
-"""Pools for Dramatiq: limit how many actors use a resource at the same time, on all workers."""
+"""Limit how many actors of Dramatiq use a resource at the same time, on all workers."""
 
 import os
 from contextlib import contextmanager
@@ -13,11 +13,11 @@ client = Client(os.environ["COTERIE_ENDPOINTS"])
 
 
 @contextmanager
-def pool(name, *, slots=1, wait="5s", ttl="30s"):
-    """Hold slots of a pool. If it stays full, free the thread and retry the message later."""
+def limited(name, *, units=1, wait="5s", ttl="30s"):
+    """Hold units of a semaphore. If it stays full, free the thread and retry the message later."""
     with client.session(ttl=ttl, name=f"dramatiq {os.getpid()}") as session:
         try:
-            with session.semaphore(name, units=slots, wait=wait) as units:
-                yield units
+            with session.semaphore(name, units=units, wait=wait) as held:
+                yield held
         except SemaphoreFull as refusal:
             raise dramatiq.Retry(str(refusal), delay=1000) from None
