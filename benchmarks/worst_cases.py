@@ -630,17 +630,17 @@ HOURLY = schedules.Timing(HOUR, overlap=schedules.ALLOW, catchup_ms=HOUR)
     schedules.SetSchedule,
     schedules.DeleteSchedule,
     schedules.RunSchedule,
-    schedules.SetSlot,
-    timers.SCHEDULE_SLOT,
+    schedules.SetDueTime,
+    timers.SCHEDULE_DUE,
 )
 def many_schedules(s: State) -> None:
-    names, requested = s.names(MANY), s.machine.schedules.slots.requests
+    names, requested = s.names(MANY), s.machine.schedules.due_times.requests
     some, job = names[:500], schedules.JobTemplate("t", bytes(1_000))
     s.send((schedules.SetSchedule(name, HOURLY, job, named=2**17 - 2) for name in some), "new")
     s.build(schedules.SetSchedule(name, HOURLY, job) for name in names)
     s.send(answer(one, s.wall_ms) for one in requested(0, 1_000))
     s.build(answer(one, s.wall_ms) for one in requested(0, len(names)))
-    s.wait("slots are due", 0, HOUR)
+    s.wait("schedules are due", 0, HOUR)
     s.wait("the clock is set back", 0, -HOUR)
     s.build(map(schedules.RunSchedule, some * (limits.RUNS_PER_SCHEDULE_MAX - 2)))
     s.send(map(schedules.RunSchedule, some))

@@ -130,7 +130,7 @@ def sql(data: bytes) -> None:
 
 
 def cron(data: bytes) -> None:
-    """Parse a cron expression, and compute its next slot as the leader does."""
+    """Parse a cron expression, and compute its next due time as the leader does."""
     try:
         schedule = parse_cron(data[:CRON_TEXT_MAX].decode("latin-1"))
     except ValueError:

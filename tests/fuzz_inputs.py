@@ -137,7 +137,7 @@ EXPENSIVE: dict[str, dict[str, Make]] = {
         "cron lists": schedules("{minute} {hour} * * " + "1," * 42 + "1"),
         "cron ranges that wrap": schedules("{minute} {hour} * * " + "6-0," * 20 + "1"),
         "cron steps": schedules("*/1," * 21 + "1 {minute} {hour} * * *"),
-        "cron without a slot": schedules("{minute} {hour} */31 * 1#2"),
+        "cron without a due time": schedules("{minute} {hour} */31 * 1#2"),
         "time zones": schedules("TZ=Etc/GMT+{offset} * * * * *"),
     },
     "credentials": {
@@ -164,7 +164,7 @@ EXPENSIVE: dict[str, dict[str, Make]] = {
         "escapes in an array": repeated(b'{"', b"\\n", b'"}'),
     },
     "cron": {
-        "no slot": lambda _: b"0 0 */31 * 1#2",
+        "no due time": lambda _: b"0 0 */31 * 1#2",
         "last second": lambda _: b"TZ=Europe/Berlin 58,59 58,59 * * * *",
         "time zone": lambda _: b"TZ=" + b"a/" * 40 + b"a * * * * *",
     },

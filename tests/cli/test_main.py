@@ -124,11 +124,11 @@ def test_payload_fields_are_not_converted() -> None:
 
 def test_tables_have_dates_for_people() -> None:
     """Other formats have milliseconds since 1970."""
-    task = {"id": "a", "next_slot_ms": 1_772_352_000_000, "slot_ms": None}
-    assert rows([task], ("id", "next_slot_ms", "slot_ms"), "table") == (
-        "ID  NEXT SLOT             SLOT\na   2026-03-01 08:00:00Z  -"
+    task = {"id": "a", "next_due_at_ms": 1_772_352_000_000, "due_at_ms": None}
+    assert rows([task], ("id", "next_due_at_ms", "due_at_ms"), "table") == (
+        "ID  NEXT DUE AT           DUE AT\na   2026-03-01 08:00:00Z  -"
     )
-    assert rows([task], ("id", "next_slot_ms", "slot_ms"), "lines") == "a\t1772352000000\t-"
+    assert rows([task], ("id", "next_due_at_ms", "due_at_ms"), "lines") == "a\t1772352000000\t-"
 
 
 def test_invalid_options_have_a_hint() -> None:

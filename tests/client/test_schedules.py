@@ -136,7 +136,7 @@ async def test_a_schedule_is_done_beside_one_that_kills_the_worker(served: Serve
     async with AsyncClient(served.endpoint) as client:
         for name in ("killer", "healthy"):
             await client.schedule(name).set(cron="0 3 * * *", tube="cron", ttr="1h")
-        due_ms = (await client.schedule("healthy").show()).next_due_ms
+        due_ms = (await client.schedule("healthy").show()).next_run_at_ms
         served.node.advance(due_ms - served.node.wall_ms())
         assert (await client.tube("cron").show()).ready == 2
 

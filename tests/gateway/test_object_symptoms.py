@@ -86,7 +86,7 @@ async def cause_all(api: Api, name: str) -> None:
         f"{pool}/release", worker | failure | {"tasks": [{"id": "once", "token": task["token"]}]}
     )
 
-    # Of three runs, one is given up, one hangs, and one has no worker. Then a slot is missed.
+    # Of three runs, one is given up, one hangs, and one has no worker. Then a due time is missed.
     schedule, job = path_of("schedules", name), {"tube": name, "ttr": "1d", "priority": -1}
     settings = {"every": "10m", "catchup_window": "1s", "job": job}
     await api.call("PUT", schedule, settings | {"overlap": "allow"})

@@ -203,7 +203,7 @@ def clock(
     history: HistoryBuilder, fired: int, missed: int, next_ms: int | None, **more: Any
 ) -> None:
     """Read the schedule."""
-    view = {**EVERY, "fired": fired, "skipped": 0, "missed": missed, "next_slot_ms": next_ms}
+    view = {**EVERY, "fired": fired, "skipped": 0, "missed": missed, "next_due_at_ms": next_ms}
     history.did("schedule.read", "tick", **view | more)
 
 
@@ -231,7 +231,7 @@ def bad_tasks() -> dict[str, HistoryBuilder]:
     history = new("two workers")
     work(history, "a", ("x", 5))
     work(history, "b", ("x", 6))
-    clock(new("two slots at a time"), 3, 0, 5_000, runs=TWO_RUNS)
+    clock(new("two due times at a time"), 3, 0, 5_000, runs=TWO_RUNS)
     history = new("done twice")
     work(history, "a", ("x", 5))
     finish(history, "a", "x", 5)
@@ -241,7 +241,7 @@ def bad_tasks() -> dict[str, HistoryBuilder]:
     finish(history, "a", "x", 5)
     work(history, "a", ("x", 5))
     work(new("nobody put it"), "a", ("z", 5))
-    clock(new("no slot"), 3, 0, 5_000, runs=[{"job": 1, "due_at_ms": 1_500}])
+    clock(new("no due time"), 3, 0, 5_000, runs=[{"job": 1, "due_at_ms": 1_500}])
     work(new("more than a share"), "a", ("x", 5), ("y", 6), share=1)
     read(new("shares differ"), (0, 0), (1, 3), 4)
     read(new("a share too large"), (0, 0), (2, 2), 2)
@@ -252,7 +252,7 @@ def bad_tasks() -> dict[str, HistoryBuilder]:
         sessions=[{"session": "a", "held": 1, "share": 2}],
         free_count=2,
     )
-    history = new("slots counted down")
+    history = new("due times counted down")
     work(history, "a", ("x", 5))
     clock(history, 3, 0, None)
     clock(history, 2, 0, None)
@@ -275,21 +275,21 @@ def test_runs_may_overlap() -> None:
     assert TASKS.check(history.lines).passed
 
 
-def test_every_slot_is_counted_once() -> None:
-    """Started, missed or buffered; while the next slot is unknown, nothing is judged."""
+def test_every_due_time_is_counted_once() -> None:
+    """Started, missed or buffered; while the next due time is unknown, nothing is judged."""
     history = pool()
     work(history, "a", ("x", 5))
     clock(history, 3, 0, 5_000)
     clock(history, 4, 0, None)
     clock(history, 5, 0, 7_000)
-    clock(history, 5, 2, 10_000, buffered_slot_ms=9_000)
+    clock(history, 5, 2, 10_000, buffered_due_at_ms=9_000)
     verdict = TASKS.check(history.lines)
     assert verdict.passed, verdict
-    assert "5 slots counted" in verdict.summary
+    assert "5 due times counted" in verdict.summary
 
 
 @pytest.mark.parametrize("fired", [3, 5], ids=["left out", "twice"])
-def test_a_slot_left_out_or_run_twice_is_found(fired: int) -> None:
+def test_a_due_time_left_out_or_run_twice_is_found(fired: int) -> None:
     """Between two reads."""
     history = pool()
     work(history, "a", ("x", 5))
@@ -301,7 +301,7 @@ def test_a_slot_left_out_or_run_twice_is_found(fired: int) -> None:
 
 
 def test_a_schedule_that_was_touched_is_not_counted() -> None:
-    """A pause intentionally omits slots."""
+    """A pause intentionally omits due times."""
     history = pool()
     work(history, "a", ("x", 5))
     clock(history, 3, 0, 5_000)
@@ -318,7 +318,7 @@ def test_a_schedule_that_was_touched_is_not_counted() -> None:
         (0, 201_000, 0, False),
         (0, 86_000, 60_000, False),
     ],
-    ids=["set back", "forward and back", "one slot is lost", "long after the fault"],
+    ids=["set back", "forward and back", "one due time is lost", "long after the fault"],
 )
 def test_a_schedule_goes_back_only_with_the_clock(
     missed: int, next_ms: int, later_ms: int, passes: bool

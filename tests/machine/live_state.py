@@ -20,7 +20,6 @@ NOT_REPLICATED = {
     "Machine": {"history", "_key_min_age_ms"},
     "LockTable": {"history"},
     "LockGrant": {"wall_ms"},
-    "Slots": {"missed"},
     "Access": {"revision"},
     # A cache.
     "Amounts": {"_heap"},

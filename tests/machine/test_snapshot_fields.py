@@ -146,7 +146,7 @@ class Run:
         key = f"key-{machine.index}" if self.rng.random() < 0.1 else None
         ack = drive.seqs.get(("n1", 1), 0)
         outcome = drive.one(command, ack=ack, key=key, fingerprint=self.rng.randbytes(4))
-        self.ids["revision"] = [one.revision for one in machine.schedules.slots.requests()]
+        self.ids["revision"] = [one.revision for one in machine.schedules.due_times.requests()]
         self.ids["seq"] = machine.waits_of(Origin("n1", 1))
         for _, _, one in drive.outcomes:
             for (_, name), value in () if one.changed_nothing else fields_in(one):

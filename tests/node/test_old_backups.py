@@ -183,7 +183,7 @@ def test_schedules_keep_their_settings_and_their_state(drive: Drive) -> None:
         "cron", b"pg_dump", True, 5, 120_000, "dump", "db", DAY, "dump", retry
     )
     assert jittered.job == JobTemplate("cron", b'{"a":1}', None, name="jittered", retry=Retry(3))
-    assert jittered.next_slot_ms < jittered.next_due_ms
+    assert jittered.next_due_at_ms < jittered.next_run_at_ms
     names = "buffered", "failing", "in progress", "paused job", "retried"
     states = [schedule(drive, f"cron/{name}").state for name in names]
     assert states == ["ready", "failed", "running", "paused", "ready"]
@@ -195,7 +195,7 @@ def test_schedules_continue_with_their_jobs(drive: Drive) -> None:
         [first] = schedule(drive, name).runs
         drive.one(CancelJob(first.job))
         assert len(schedule(drive, name).runs) == 1, "the run that has waited starts"
-    drive.wall_ms = due_ms = schedule(drive, "cron/nightly").next_due_ms
+    drive.wall_ms = due_ms = schedule(drive, "cron/nightly").next_run_at_ms
     drive.at(drive.machine.now_ms)
     assert [run.due_at_ms for run in schedule(drive, "cron/nightly").runs] == [due_ms]
 

@@ -16,7 +16,7 @@ from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession
 from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.machine.primitives.jobs.tubes import Job, JobQueue
 from coterie.node.leadership import LeaderTerm
-from coterie.node.proposer import SlotProposer
+from coterie.node.proposer import DueTimeProposer
 from coterie.node.schedules import following
 from coterie.node.settings import NodeSettings
 from tests.machine.drive import Drive, set_steps
@@ -53,14 +53,14 @@ def test_a_backlog_stays_in_the_batcher(
     assert 0 < getattr(other.outcome, "job", 0) < 2_400
 
 
-def test_principals_take_turns_for_their_slots() -> None:
+def test_principals_take_turns_for_their_due_times() -> None:
     drive, requests = Drive(), Mock(pending=Mock(internal=0))
     timing, job = parse_cron("0 0 1 1 *"), JobTemplate("t")
     for drive.principal in "ann", "bob":
         drive.ask(*(SetSchedule(drive.principal + name, timing, job) for name in NAMES))
     replica, wall_clock = Mock(machine=drive.machine), Mock(now_ms=int)
     term = LeaderTerm(NodeSettings(node="a", peers={}))
-    SlotProposer(replica, requests, wall_clock=wall_clock, clock=float).step(term)
+    DueTimeProposer(replica, requests, wall_clock=wall_clock, clock=float).step(term)
     assert [call.args[0].name[:3] for call in requests.issue.mock_calls[:4]] == ["ann", "bob"] * 2
 
 
@@ -69,7 +69,7 @@ def test_a_cron_that_never_matches_is_refused() -> None:
         with pytest.raises(ValueError, match="is never on day of week"):
             parse_cron(never)
     for rare in "0 0 */21 2 1L", "0 0 */28 2 1#5", "0 0 L * */7", "0 0 1 * 0L":
-        assert following(parse_cron(rare), 0, 0).slot_ms
+        assert following(parse_cron(rare), 0, 0).due_at_ms
 
 
 def test_a_reserve_examines_each_tube_once(monkeypatch: pytest.MonkeyPatch) -> None:

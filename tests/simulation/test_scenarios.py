@@ -145,12 +145,12 @@ def test_a_drain_ends_with_a_ticket_whose_claim_was_revoked() -> None:
     assert bench.violations == []
 
 
-def test_a_manual_run_is_buffered_in_the_entry_that_starts_a_buffered_slot() -> None:
+def test_a_manual_run_is_buffered_in_the_entry_that_starts_a_buffered_due_time() -> None:
     bench = Bench(schedules.ScheduleChecker)
     machine = bench.timeline.machine
 
     def fire(wall_ms: int) -> None:
-        [wanted] = machine.schedules.slots.requests(0, 1)
+        [wanted] = machine.schedules.due_times.requests(0, 1)
         bench.do(answer(wanted, bench.wall_ms))
         bench.wall_ms = wall_ms
         bench.commit()

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from coterie.machine.kernel.sessions import Owned, Session
-from coterie.machine.primitives.schedules.records import Slot
+from coterie.machine.primitives.schedules.due_times import DueTimes
+from coterie.machine.primitives.schedules.records import DueTime
 from coterie.machine.primitives.schedules.runs import Runs
-from coterie.machine.primitives.schedules.slots import Slots
 from coterie.machine.primitives.tasks import tasks
 from coterie.machine.primitives.tasks.pools import Task, TaskPool
 from coterie.machine.primitives.tasks.states import States
@@ -64,27 +64,31 @@ def a_given_back_task_has_two_holders(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(States, "_clear_holder", keep)
 
 
-def slots_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The leader skips a slot without an event."""
+def due_times_are_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The leader skips a due time without an event."""
     following = schedules.following
 
-    def hasty(*asked: object) -> schedules.NextSlot:
+    def hasty(*asked: object) -> schedules.NextDueTime:
         found = following(*asked)  # type: ignore[arg-type]
         every_ms = asked[0].every_ms  # type: ignore[attr-defined]
-        return found if found.slot_ms is None else found._replace(slot_ms=found.slot_ms + every_ms)
+        return (
+            found
+            if found.due_at_ms is None
+            else found._replace(due_at_ms=found.due_at_ms + every_ms)
+        )
 
     monkeypatch.setattr(schedules, "following", hasty)
 
 
-def late_slots_are_run(monkeypatch: pytest.MonkeyPatch) -> None:
+def late_due_times_are_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """The catch-up window is ignored."""
-    due = Slots.due
+    due = DueTimes.due
 
-    def eager(self: Slots, slot: Slot) -> None:
-        slot.due_ms = self._core.wall_ms
-        due(self, slot)
+    def eager(self: DueTimes, due_time: DueTime) -> None:
+        due_time.run_at_ms = self._core.wall_ms
+        due(self, due_time)
 
-    monkeypatch.setattr(Slots, "due", eager)
+    monkeypatch.setattr(DueTimes, "due", eager)
 
 
 def retried_runs_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -92,15 +96,15 @@ def retried_runs_overlap(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Runs, "is_busy", lambda *_: False)
 
 
-def slots_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Schedules forget their last slot."""
-    due = Slots.due
+def due_times_come_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Schedules forget their last due time."""
+    due = DueTimes.due
 
-    def amnesiac(self: Slots, slot: Slot) -> None:
-        due(self, slot)
-        slot.schedule.after_ms -= 5_000
+    def amnesiac(self: DueTimes, due_time: DueTime) -> None:
+        due(self, due_time)
+        due_time.schedule.after_ms -= 5_000
 
-    monkeypatch.setattr(Slots, "due", amnesiac)
+    monkeypatch.setattr(DueTimes, "due", amnesiac)
 
 
 @pytest.mark.parametrize(
@@ -127,9 +131,9 @@ def test_a_planted_bug_is_detected(
 @pytest.mark.parametrize(
     ("plant", "law"),
     [
-        (slots_are_left_out, "slots"),
-        (late_slots_are_run, "slots"),
-        (slots_come_again, "slots"),
+        (due_times_are_left_out, "due times"),
+        (late_due_times_are_run, "due times"),
+        (due_times_come_again, "due times"),
         (retried_runs_overlap, "one run at a time"),
     ],
 )

@@ -33,7 +33,7 @@ TEXTS: dict[str, list[Any]] = {
 }
 """Values of the fields whose text has a syntax."""
 
-DATES = {"at_ms", "opens_at_ms", "start_ms", "slot_ms", "wall_ms"}
+DATES = {"at_ms", "opens_at_ms", "start_ms", "due_at_ms", "wall_ms"}
 PAIRS = {"locks": ("name", "token"), "tasks": ("task", "token")}
 """The meaning of the items in fields that are lists of pairs."""
 

@@ -18,7 +18,7 @@ from unittest import mock
 
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched
-from coterie.api.schedules import SlotVoid
+from coterie.api.schedules import DueTimeOutdated
 from coterie.api.schema.base import Command, Outcome, Queued, Refusal
 from coterie.gateway import replies
 from coterie.machine import explain, invariants
@@ -114,7 +114,7 @@ def _play(rng: random.Random, focus: type[Command] | None) -> Iterator[tuple[Com
 def _respond(outcome: Outcome) -> None:
     parts = outcome.outcomes if isinstance(outcome, Batched) else (outcome,)
     # These outcomes are only for nodes.
-    if not any(isinstance(one, Queued | SlotVoid) for one in parts):
+    if not any(isinstance(one, Queued | DueTimeOutdated) for one in parts):
         try:
             replies.encode_json(replies.from_outcome(outcome).body)
         except replies.Problem as problem:

@@ -78,8 +78,8 @@ class RandomLog:
         return entry
 
     def _of_nodes(self, outcomes: list[RequestOutcome]) -> list[Command]:
-        """Set the slots of most schedules, and undo some grants."""
-        rng, wanted = self._rng, self._machine.schedules.slots.requests()
+        """Set the due times of most schedules, and undo some grants."""
+        rng, wanted = self._rng, self._machine.schedules.due_times.requests()
         own: list[Command] = [
             schedules.answer(one, self._wall_ms) for one in wanted if rng.random() < 0.7
         ]

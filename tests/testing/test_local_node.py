@@ -45,7 +45,7 @@ def test_it_knows_its_next_deadline(node: LocalNode) -> None:
 
 
 def test_a_schedule_comes_due_by_the_wall_clock(node: LocalNode) -> None:
-    """Like a leader, the node computes the next slot, which then becomes due."""
+    """Like a leader, the node computes the next due time, which then becomes due."""
     node.carry_out(MINUTELY)
     assert not node.machine.jobs.store.jobs
     due_ms = node.next_due_ms()
@@ -61,7 +61,7 @@ def test_without_a_wall_clock_schedules_stay_unanswered() -> None:
     """For tests that compute them themselves."""
     node = LocalNode()
     node.carry_out(MINUTELY)
-    assert len(node.machine.schedules.slots.requests(0)) == 1
+    assert len(node.machine.schedules.due_times.requests(0)) == 1
     assert node.wall_ms() == 0
 
 

@@ -270,6 +270,6 @@ def test_numbers_are_unique_and_stay() -> None:
         "SetSchedule": 210,
         "DeleteSchedule": 211,
         "RunSchedule": 212,
-        "SetSlot": 213,
+        "SetDueTime": 213,
     }
     assert {name: numbers.get(name) for name in known} == known

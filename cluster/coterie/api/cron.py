@@ -137,7 +137,7 @@ def _has_day(days: str, months: str) -> bool:
 
 @lru_cache(maxsize=1024)
 def _has_weekday(days: str, months: str, weekdays: str) -> bool:
-    """Return whether any date matches. Otherwise, the leader would search 50 years for each slot."""
+    """Return whether any date matches. Otherwise, the leader would search 50 years for each due time."""
     if "*" in {days, weekdays}:
         return True
     cron = CronSim(f"0 0 {days} {months} {weekdays}", _EPOCH)

@@ -1,6 +1,6 @@
 """Schedules: each one puts a job into a tube whenever it is due.
 
-A *slot* is a time for which a schedule is due, and the job that it puts is a *run*.
+A *due time* is a time at which a schedule is due, such as 03:00 on Monday. The job that it puts then is a *run*.
 
 Commands and outcomes have the numbers 210 to 219.
 """
@@ -64,7 +64,7 @@ CronText = Annotated[str, Meta(max_length=limits.CRON_TEXT_MAX)]
 OverlapRule: TypeAlias = Literal["skip", "buffer", "allow"]
 OVERLAP_RULES: Final[tuple[OverlapRule, ...]] = get_args(OverlapRule)
 SKIP, BUFFER, ALLOW = range(3)
-"""What happens if a slot is due while a run is in progress. Indices of OVERLAP_RULES."""
+"""What happens if a schedule is due while a run is in progress. Indices of OVERLAP_RULES."""
 
 CATCHUP_MS_LEAST: Final = 60_000
 CATCHUP_MS_MOST: Final = 24 * 3_600_000
@@ -77,11 +77,11 @@ class Timing(Value, frozen=True):
 
     Attributes:
         every_ms: 0 for cron.
-        start_ms: first slot of an interval; 0: multiples of `every_ms` since 1970.
+        start_ms: first due time of an interval; 0: multiples of `every_ms` since 1970.
         cron: five fields, or six with seconds first; empty for an interval.
         timezone: the time zone of the cron expression, such as "Europe/Berlin".
-        catchup_ms: a slot that is later than this is missed; 0: see `default_window_ms`.
-        jitter_ms: a slot is due up to this much later.
+        catchup_ms: a run that would start more than this late is missed; 0: see `default_window_ms`.
+        jitter_ms: a run starts up to this long after its due time.
     """
 
     every_ms: LengthMs = 0
@@ -94,12 +94,12 @@ class Timing(Value, frozen=True):
 
     @property
     def window_ms(self) -> int:
-        """The catch-up window of all slots; 0 if each slot has its own."""
+        """The catch-up window of all due times; 0 if each due time has its own."""
         return self.catchup_ms or (self.every_ms and default_window_ms(self.every_ms))
 
 
 def default_window_ms(gap_ms: int) -> int:
-    """Return the catch-up window of a slot from the time to the next one.
+    """Return the catch-up window of a due time from the time to the next one.
 
     After an outage, a nightly run is therefore caught up, but a run of every minute is not.
     """
@@ -181,29 +181,29 @@ class RunSchedule(Command, frozen=True, tag=212):
     name: Name
 
 
-class SetSlot(Command, frozen=True, tag=213):
-    """Set the next slot of a schedule, which a leader has computed.
+class SetDueTime(Command, frozen=True, tag=213):
+    """Set the next due time of a schedule, which a leader has computed.
 
     Attributes:
-        revision: the revision of the SlotRequest; only the first answer to the latest request counts.
-        slot_ms: wall time; None: the schedule has ended.
-        jitter_ms: how much later than `slot_ms` the schedule is due.
-        missed: number of slots before this one that are too late to run.
+        revision: the revision of the DueTimeRequest; only the first answer to the latest request counts.
+        due_at_ms: wall time; None: the schedule has ended.
+        jitter_ms: how long after `due_at_ms` the run starts.
+        missed: number of due times before this one that are too late to run.
         wall_ms: the leader's clock.
-        catchup_ms: catch-up window of this slot, if the schedule has none.
+        catchup_ms: catch-up window of this due time, if the schedule has none.
     """
 
     name: Name
     revision: Count
-    slot_ms: WallMs | None
+    due_at_ms: WallMs | None
     jitter_ms: LengthMs = 0
     missed: Count = 0
     wall_ms: WallMs = 0
     catchup_ms: LengthMs = 0
 
 
-class SlotRequest(NamedTuple):
-    """A request to the leader for the first slot of a schedule after a wall time."""
+class DueTimeRequest(NamedTuple):
+    """A request to the leader for the first due time of a schedule after a wall time."""
 
     name: str
     revision: int
@@ -220,7 +220,7 @@ ZoneOrCron = Annotated[str, Meta(min_length=1, max_length=limits.CRON_TEXT_MAX)]
 class ScheduleJob(Body, frozen=True):
     """The job that a schedule puts, with the options of a put. A new schedule requires `tube`.
 
-    The default of `body` and of `name` is the name of the schedule. A slot is skipped if its job is
+    The default of `body` and of `name` is the name of the schedule. A run is skipped if its job is
     refused, because of its `key` or a limit.
     """
 
@@ -238,14 +238,14 @@ class ScheduleJob(Body, frozen=True):
 class SetScheduleBody(Body, frozen=True):
     """Create a schedule, or change its settings. A new one requires `job`, and `every` or `cron`.
 
-    The slots of the interval `every` are multiples since 1970, or counted from `start`. `cron` has five
+    With `every`, the schedule is due at each multiple of that interval, counted from `start` or from 1970. `cron` has five
     fields, or six with seconds first, and applies in `timezone`, by default UTC. `overlap`: if a run is
     still in progress, the next one is skipped (the default), waits for its end (at most one does), or runs
-    at the same time. `jitter`: each run starts up to this much later. The slots of a `paused` schedule are
-    not caught up.
+    at the same time. `jitter`: each run starts up to this long after its due time. The runs that a `paused` schedule
+    leaves out are not caught up.
 
-    A run that would start later than `catchup_window` after its slot, because of an outage, is missed.
-    The default is the time to the next slot, at least a minute and at most a day.
+    A run that would start later than `catchup_window` after its due time, because of an outage, is missed.
+    The default is the time to the next due time, at least a minute and at most a day.
 
     A setting that is left out stays as it is; null gives it its default. This also holds inside `job`.
     `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`.
@@ -290,12 +290,12 @@ class ScheduleRan(Outcome, frozen=True, tag=212):
     reason: str | None = None
 
 
-class SlotSet(Outcome, frozen=True, tag=213):
-    """The next slot of the schedule is known."""
+class DueTimeSet(Outcome, frozen=True, tag=213):
+    """The next due time of the schedule is known."""
 
 
-class SlotVoid(Refusal, frozen=True, tag=214):
-    """The slot is outdated: the schedule was deleted or has requested another slot."""
+class DueTimeOutdated(Refusal, frozen=True, tag=214):
+    """The due time is outdated: the schedule was deleted or has requested another due time."""
 
 
 class ScheduleNotFound(NotFound, frozen=True, tag=215):
@@ -315,7 +315,7 @@ ScheduleState: TypeAlias = Literal[
 
 
 class RunView(msgspec.Struct, frozen=True):
-    """A job of a schedule that is in progress. `due_at_ms` is its slot, in milliseconds since 1970.
+    """A job of a schedule that is in progress. `due_at_ms` is its due time, in milliseconds since 1970.
 
     `reserved_for_ms` is null unless the job is reserved.
     """
@@ -345,12 +345,13 @@ class ScheduleSummary(msgspec.Struct, frozen=True, kw_only=True):
     """One schedule, with its settings and its `runs` that are in progress, oldest first.
 
     `state` is `running` while a worker has its job, and otherwise the state of that job. Without a job, it is
-    `paused`; or `failed`, from the time when a job is given up or refused until the next slot; or `over` if there is no further slot.
+    `paused`; or `failed`, from the time when a job is given up or refused until the next due time; or `over` if there is no further due time.
 
-    `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known yet;
-    `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. The default
-    `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one. `fired`, `skipped` and
-    `missed` count slots, and `failures` counts the failed attempts since the last success. `failing`: the
+    `next_due_at_ms` is the next due time, in milliseconds since 1970; null if there is none, or if it is not known yet.
+    `next_run_at_ms` is that time plus the jitter. `buffered_due_at_ms` is the due time of a run that waits for the current run to end.
+
+    The default `catchup_window_ms` of a cron expression is that of its next due time, or 0 without one. `fired`, `skipped` and
+    `missed` count due times, and `failures` counts the failed attempts since the last success. `failing`: the
     schedule has a warning because of these, or because it is `failed`.
     """
 
@@ -365,9 +366,9 @@ class ScheduleSummary(msgspec.Struct, frozen=True, kw_only=True):
     jitter_ms: Ms
     paused: bool
     job: JobTemplate
-    next_slot_ms: int | None
-    next_due_ms: int | None
-    buffered_slot_ms: int | None
+    next_due_at_ms: int | None
+    next_run_at_ms: int | None
+    buffered_due_at_ms: int | None
     runs: list[RunView]
     fired: int
     skipped: int

@@ -56,8 +56,8 @@ class WatchEvent(msgspec.Struct, frozen=True, omit_defaults=True):
     limit: int | None = None
     previous_limit: int | None = None
     for_ms: int | None = None
-    slot_ms: int | None = None
-    slots: int | None = None
+    due_at_ms: int | None = None
+    due_times: int | None = None
     tasks: int | None = None
     added: int | None = None
     updated: int | None = None

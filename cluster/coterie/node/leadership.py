@@ -23,12 +23,13 @@ class LeaderTerm:
 
     Attributes:
         clock: None until the leader has applied the entries of all earlier terms.
-        sealed_at: when it created its last entry.
-        slots, slot_revision, slots_again_at: see `SlotProposer`. The slots that were requested up to
-            this revision are queued, in progress, or stored.
-        upgradable_since: since when all nodes read the next feature level.
-        slow_disk_s: for how long a follower has had a much faster disk.
-        preferred_at: by voter with a higher priority, when to transfer the leadership to it.
+        sealed_at: when the leader created its last entry.
+        due_time_requests: the requests of schedules for their next due time that `DueTimeProposer` has yet to compute.
+        last_queued_revision: the revision of the newest request that it has queued. It looks only for newer ones.
+        requeue_at: when it may queue all open requests again, such as those with a time zone that it did not know.
+        upgradable_since: the time since which all nodes support the next feature level.
+        slow_disk_s: how long the leader's disk has been much slower than that of a follower.
+        preferred_at: for each voter with a higher priority, the time at which to transfer the leadership to it.
     """
 
     def __init__(self, settings: NodeSettings) -> None:
@@ -41,9 +42,9 @@ class LeaderTerm:
         self.pace = Pace()
         self.clock: LeaderClock | None = None
         self.sealed_at = 0.0
-        self.slots: Turns[int, None] = Turns()
-        self.slot_revision = 0
-        self.slots_again_at = 0.0
+        self.due_time_requests: Turns[int, None] = Turns()
+        self.last_queued_revision = 0
+        self.requeue_at = 0.0
         self.upgradable_since = math.inf
         self.slow_disk_s = 0.0
         self.preferred_at: dict[str, float] = {}
@@ -58,7 +59,7 @@ class Leadership:
 
     Attributes:
         lost_at: when this node last lost its leader, or started.
-        term: empty on a follower. Do not keep it beyond a call.
+        term: the state of the leader; empty on a follower. `follow` replaces it, so do not store a reference.
     """
 
     def __init__(
@@ -83,37 +84,36 @@ class Leadership:
         current = engine.leadership
         if current == self._seen:
             return False
-        (_, leader, term), self._seen = self._seen, current
+        _, old_leader, old_term = self._seen
+        self._seen = current
         self.term = LeaderTerm(self._settings)
-        if (engine.leader, engine.term) != (leader, term):
-            self._log(leader, term, now, is_transferring=is_transferring)
-        # A follower that loses its leader for a moment finds the same one again.
+        if (engine.leader, engine.term) != (old_leader, old_term):
+            self._log(old_leader, old_term, now, is_transferring=is_transferring)
+        # Count each term once: a follower can lose its leader for a moment, and then find the same one again.
         if engine.leader is not None and engine.term != self._counted_term:
             self._counted_term = engine.term
             self._counters.leader_changes += 1
-        if engine.leader is None and leader is not None:
+        if engine.leader is None and old_leader is not None:
             self.lost_at = now
         return True
 
-    def _log(self, leader: str | None, term: int, now: float, *, is_transferring: bool) -> None:
-        """Log that this node is no longer the leader, and that there is a new one.
-
-        Args:
-            leader, term: the leader and the term before the change.
-        """
+    def _log(
+        self, old_leader: str | None, old_term: int, now: float, *, is_transferring: bool
+    ) -> None:
+        """Log that this node is no longer the leader, and that there is a new one."""
         engine = self._engine
-        if leader == self._settings.node:
+        if old_leader == self._settings.node:
             if is_transferring:
                 reason = "leadership transferred"
-            elif engine.term > term:
+            elif engine.term > old_term:
                 reason = "another node has a newer term"
             else:
                 reason = "no response from a majority"
             led_ms = int((now - self._found_at) * 1000)
-            fields = {"term": term, "reason": reason, "led_ms": led_ms}
+            fields = {"term": old_term, "reason": reason, "led_ms": led_ms}
             logger.info("no longer the leader", extra=fields)
         if engine.leader is not None:
-            lost_ms = 0 if leader is not None else int((now - self.lost_at) * 1000)
+            lost_ms = 0 if old_leader is not None else int((now - self.lost_at) * 1000)
             fields = {"leader": engine.leader, "term": engine.term, "without_leader_ms": lost_ms}
             logger.info("new leader", extra=fields)
             self._found_at = now

@@ -25,7 +25,7 @@ from coterie.node.leadership import Leadership
 from coterie.node.membership import MembersAdmin
 from coterie.node.peers import ClusterStatus, Peers
 from coterie.node.pending import OnReply, ignore_reply, no_leader
-from coterie.node.proposer import Proposer, SlotProposer
+from coterie.node.proposer import DueTimeProposer, Proposer
 from coterie.node.reads import Reads
 from coterie.node.recovery import RestoreOptions
 from coterie.node.refusals import RecentRefusals
@@ -188,7 +188,9 @@ class Node:
         )
         replica.on_entry, replica.on_snapshot = requests.on_entry, requests.on_snapshot
         replica.on_compared = self._follow_digests
-        self._scheduler = SlotProposer(replica, requests, wall_clock=self.wall_clock, clock=clock)
+        self._scheduler = DueTimeProposer(
+            replica, requests, wall_clock=self.wall_clock, clock=clock
+        )
         self._upgrades = Upgrades(settings, replica=replica, requests=requests, admission=admission)
         self._backups = Backups(
             settings,
@@ -470,7 +472,7 @@ class Node:
         if now >= self._sweep_at:
             self._sweep_at = now + settings.sweep_every
             self._sweep(now)
-        if self.leadership.term.clock and replica.machine.schedules.slots:
+        if self.leadership.term.clock and replica.machine.schedules.due_times:
             self._scheduler.step(self.leadership.term)
         self.requests.submit_renewals(now)
         if self.requests.has_new:

@@ -16,7 +16,7 @@ import msgspec
 from coterie.api import limits
 from coterie.api.batch import Batched, BatchRefused
 from coterie.api.jobs import JobsRetried, OneReserved, Reserved
-from coterie.api.schedules import ScheduleSet, SlotSet, SlotVoid
+from coterie.api.schedules import DueTimeOutdated, DueTimeSet, ScheduleSet
 from coterie.api.tasks import TaskRan, Worked
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.primitives.jobs.tubes import DELAYED, RESERVED
@@ -39,7 +39,7 @@ _TASK_TABLES = (
 _AFTER_PENDING = ("turn", *_NOT_EXECUTED, "end")
 
 # The numbers of outcomes that no longer exist.
-_TASK_PAUSED, _SLOT_SET, _SLOT_VOID, _TASK_NOT_SCHEDULED = 127, 129, 130, 133
+_TASK_PAUSED, _DUE_TIME_SET, _DUE_TIME_OUTDATED, _TASK_NOT_SCHEDULED = 127, 129, 130, 133
 
 
 def converted(rows: Iterable[Fields]) -> Iterator[Fields]:
@@ -240,15 +240,15 @@ class _Tasks:
         """Convert an outcome if it belongs to tasks."""
         if _is_a(outcome, Worked):
             for task in outcome[4]:
-                del task[4]  # slot_ms
+                del task[4]  # Its due time.
         elif _is_a(outcome, TaskRan) and outcome[3] == "buffered":
             outcome[3] = "started"
         elif outcome[0] == _TASK_PAUSED:
             outcome[:] = _tag(ScheduleSet), self._name(*outcome[1:3]), "changed", outcome[3]
         elif outcome[0] == _TASK_NOT_SCHEDULED:
             outcome[:] = _tag(TaskRan), *outcome[1:3], "skipped"
-        elif outcome[0] in {_SLOT_SET, _SLOT_VOID}:
-            outcome[0] = _tag(SlotSet if outcome[0] == _SLOT_SET else SlotVoid)
+        elif outcome[0] in {_DUE_TIME_SET, _DUE_TIME_OUTDATED}:
+            outcome[0] = _tag(DueTimeSet if outcome[0] == _DUE_TIME_SET else DueTimeOutdated)
 
     def add_pending(self, records: list[Fields]) -> None:
         """Convert pending work. That of a schedule had its pool and its id as the name, in two lines."""
@@ -310,7 +310,7 @@ class _Tasks:
 
     def _schedule(self, task: Fields, old: Fields, runs: list[Fields]) -> Fields:
         pool, id, data, is_text, _, max_failures, last_error, last_run, principal, job = task
-        timing, paused, revision, after_ms, seen_ms, ran_ms, slot_ms, due_ms = old[2:10]
+        timing, paused, revision, after_ms, seen_ms, ran_ms, due_at_ms, run_at_ms = old[2:10]
         is_over, buffered_ms, fired, skipped, missed, catchup_ms, failures = old[10:]
         name = self._name(pool, id)
         if name != f"{pool}/{id}":
@@ -318,7 +318,7 @@ class _Tasks:
         if job is None:
             self._of_runners.append(name)
             job = [pool, 0, 60_000, None, None, None, None, None]
-            paused, slot_ms, buffered_ms, failures = True, None, None, 0
+            paused, due_at_ms, buffered_ms, failures = True, None, None, 0
         if buffered_ms is not None:
             self._pending["schedule", name] = None  # It may have waited for a runner.
         tube, *options, job_name, retry = job
@@ -328,13 +328,13 @@ class _Tasks:
         # Workers may depend on the old default of the body and of the name, which was the id.
         body = (id.encode(), True) if data is None else (data, is_text)
         template = [tube, *body, *options, job_name or id, retry]
-        slot = None if slot_ms is None else [slot_ms, due_ms, catchup_ms]
+        due_time = None if due_at_ms is None else [due_at_ms, run_at_ms, catchup_ms]
         has_failed = any(run[7] == "failed" for run in runs)
         settings = name, timing, template, paused, principal
-        slots = revision, after_ms, seen_ms, ran_ms, slot, is_over, buffered_ms
+        due_times = revision, after_ms, seen_ms, ran_ms, due_time, is_over, buffered_ms
         results = fired, skipped, missed, failures, has_failed, last_error, last_run
         missed_ms = 0
-        return [*settings, *slots, *results, missed_ms]
+        return [*settings, *due_times, *results, missed_ms]
 
 
 def _task(task: Fields, runs: list[Fields]) -> Fields:

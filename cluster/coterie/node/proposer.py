@@ -20,10 +20,10 @@ from coterie.replication.application import ProposalResult
 from coterie.replication.engine import Engine
 from coterie.wire.frames import Forward, ForwardRefused
 
-_SLOTS_PER_ROUND = 50
-_SLOTS_QUEUED_PER_ROUND = 1_000
-_SLOTS_S_MAX = 0.02
-_SLOTS_AGAIN_S = 10.0
+_DUE_TIMES_PER_ROUND = 50
+_DUE_TIMES_QUEUED_PER_ROUND = 1_000
+_DUE_TIMES_S_MAX = 0.02
+_REQUEUE_S = 10.0
 _INTERNAL_MAX = 1_000
 
 
@@ -135,12 +135,12 @@ class Proposer:
             return 0.0
         if self._engine.last_index > self._engine.commit_index:
             return delay
-        timer, (deadline_ms, slot_ms) = math.inf, self._next_timers()
+        timer, (deadline_ms, due_at_ms) = math.inf, self._next_timers()
         if deadline_ms is not None:
             time_entry_in = term.sealed_at + self._settings.time_every - now
             timer = min((deadline_ms - now_ms) / 1000, time_entry_in)
-        if slot_ms is not None:
-            timer = min(timer, (slot_ms - self._wall_clock.now_ms()) / 1000)
+        if due_at_ms is not None:
+            timer = min(timer, (due_at_ms - self._wall_clock.now_ms()) / 1000)
         return min(delay, max(timer, 0.001))
 
     def _next_timers(self) -> tuple[int | None, int | None]:
@@ -175,8 +175,8 @@ class Proposer:
         return machine.is_due_at(self._wall_clock.now_ms())
 
 
-class SlotProposer:
-    """On the leader: computes the next slots that schedules request, and proposes them."""
+class DueTimeProposer:
+    """On the leader: computes the next due times that schedules request, and proposes them."""
 
     def __init__(
         self,
@@ -192,32 +192,32 @@ class SlotProposer:
         self._clock = clock
 
     def step(self, term: LeaderTerm) -> None:
-        """Compute some of the requested slots.
+        """Compute some of the requested due times.
 
-        A round computes only a few slots, and principals get equal time: the search for a rare date
+        A round computes only a few due times, and principals get equal time: the search for a rare date
         takes a hundred times as long as others. Each revision is processed once, because internal
-        commands are repeated until they are applied. Requests that are still open when no slot is
+        commands are repeated until they are applied. Requests that are still open when no due time is
         in progress are processed again.
         """
-        slots, pending = self._replica.machine.schedules.slots, self._requests.pending
-        if not slots:
+        due_times, pending = self._replica.machine.schedules.due_times, self._requests.pending
+        if not due_times:
             return
         now = self._clock()
-        until = now + _SLOTS_S_MAX
-        if now >= term.slots_again_at and not pending.internal and not term.slots:
-            term.slots_again_at = now + _SLOTS_AGAIN_S
-            term.slot_revision = 0
-        for wanted in slots.requests(term.slot_revision, _SLOTS_QUEUED_PER_ROUND):
-            term.slot_revision = wanted.revision
-            term.slots.add(wanted.principal, wanted.revision, None)
-        most = min(_INTERNAL_MAX, pending.internal + _SLOTS_PER_ROUND)
-        while pending.internal < most and now < until and (turn := term.slots.pop()):
+        until = now + _DUE_TIMES_S_MAX
+        if now >= term.requeue_at and not pending.internal and not term.due_time_requests:
+            term.requeue_at = now + _REQUEUE_S
+            term.last_queued_revision = 0
+        for wanted in due_times.requests(term.last_queued_revision, _DUE_TIMES_QUEUED_PER_ROUND):
+            term.last_queued_revision = wanted.revision
+            term.due_time_requests.add(wanted.principal, wanted.revision, None)
+        most = min(_INTERNAL_MAX, pending.internal + _DUE_TIMES_PER_ROUND)
+        while pending.internal < most and now < until and (turn := term.due_time_requests.pop()):
             principal, revision, _ = turn
-            for wanted in slots.requests(revision - 1, 1):
+            for wanted in due_times.requests(revision - 1, 1):
                 if wanted.revision == revision:
                     # This node may not know the time zone; another leader may.
                     with suppress(ValueError):
                         command = schedules.answer(wanted, self._wall_clock.now_ms())
                         self._requests.issue(command, principal=principal)
             started, now = now, self._clock()
-            term.slots.done(principal, now - started)
+            term.due_time_requests.done(principal, now - started)

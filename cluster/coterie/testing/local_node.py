@@ -57,7 +57,7 @@ class LocalNode:
 
     Args:
         wall_ms: initial wall clock in ms since 1970. It then advances with cluster time, and the
-            slots of schedules are computed. None: the wall clock is always 0, and no slots are
+            due times of schedules are computed. None: the wall clock is always 0, and no due times are
             computed.
 
     Attributes:
@@ -88,7 +88,7 @@ class LocalNode:
         self.fronts = {"ticketd": "127.0.0.1:9000"}
         self._time_ms = 1_000
         self._wall_ahead_ms = None if wall_ms is None else wall_ms - self._time_ms
-        self._slots_asked = 0
+        self._due_times_asked = 0
         self._index = 0
         self._next_seq = 1
         self._waiting: dict[int, _PendingRequest] = {}
@@ -230,8 +230,8 @@ class LocalNode:
         wall_due_ms = self.machine.next_wall_ms()
         if self._wall_ahead_ms is None or wall_due_ms is None:
             return due_ms
-        slot_ms = wall_due_ms - self._wall_ahead_ms
-        return slot_ms if due_ms is None else min(due_ms, slot_ms)
+        schedule_ms = wall_due_ms - self._wall_ahead_ms
+        return schedule_ms if due_ms is None else min(due_ms, schedule_ms)
 
     def wall_ms(self) -> int:
         """Return the wall clock."""
@@ -359,12 +359,12 @@ class LocalNode:
         return unclaimed
 
     def _answer_schedules(self) -> None:
-        """Compute the next slots of schedules, as a leader does."""
+        """Compute the next due times of schedules, as a leader does."""
         if self._wall_ahead_ms is None:
             return
         commands: list[Command] = []
-        for wanted in self.machine.schedules.slots.requests(self._slots_asked):
-            self._slots_asked = wanted.revision
+        for wanted in self.machine.schedules.due_times.requests(self._due_times_asked):
+            self._due_times_asked = wanted.revision
             try:
                 commands.append(schedules.answer(wanted, self.wall_ms()))
             except ValueError:

@@ -1,4 +1,4 @@
-"""K8: a task has one worker at a time, shares differ by at most one, and the slots of schedules follow their policy.
+"""K8: a task has one worker at a time, shares differ by at most one, and the due times of schedules follow their policy.
 
 Only tasks that workers certainly had, and the contents of reads, are judged.
 
@@ -12,13 +12,13 @@ Only tasks that workers certainly had, and the contents of reads, are judged.
 | `task.remove` | pool | `id` | – |
 | `task.read` | pool | – | `share`, `sessions: [{session, held, share}]`, `free_count` |
 | `schedule.set` | schedule | its settings | – |
-| `schedule.read` | schedule | – | `every_ms`, `overlap`, `fired`, `skipped`, `missed`, `next_slot_ms`, `buffered_slot_ms`, `runs: [{job, due_at_ms}]` |
+| `schedule.read` | schedule | – | `every_ms`, `overlap`, `fired`, `skipped`, `missed`, `next_due_at_ms`, `buffered_due_at_ms`, `runs: [{job, due_at_ms}]` |
 
 The response of `Work` contains all tasks of the session, not only new ones. A session uses a pool
-from one process at a time. Slots are in wall time.
+from one process at a time. Due times are in wall time.
 
-Slots are counted between two reads: the number of started, skipped, missed and buffered slots must
-equal the number of slots from the first read's `next_slot_ms` to the second's, whatever happened to
+Due times are counted between two reads: the number of started, skipped, missed and buffered due times must
+equal the number of due times from the first read's `next_due_at_ms` to the second's, whatever happened to
 nodes. There is one exception: if the wall clock is set back by over a minute, the schedule goes back
 with it. Around a fault of wall clocks, a difference of that size is accepted, but no smaller one.
 """
@@ -45,7 +45,7 @@ from jepsen.checkers.reading import (
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
-# The least difference after a step of over a minute: some of its slots run, or are in the catch-up window.
+# The least difference after a step of over a minute: some of its due times run, or are in the catch-up window.
 STEP_MS_LEAST: Final = 45_000
 
 # Nodes remember the last reports of each other's clocks, and a step takes effect only with a leader.
@@ -53,7 +53,7 @@ STEP_LATE_NS_MOST: Final = 30_000 * MS
 
 
 class Tasks:
-    """K8: one worker for each task, fair shares, and slots according to the schedule."""
+    """K8: one worker for each task, fair shares, and due times according to the schedule."""
 
     name = "K8 tasks"
 
@@ -64,7 +64,7 @@ class Tasks:
         complaints = Violations(self.name)
         pools = sorted({call.key for call in made if call.f.startswith("task.")})
         holds = 0
-        reads = slots = 0
+        reads = due_times = 0
         for pool in pools:
             some = [call for call in made if call.key == pool and call.f.startswith("task.")]
             held = list(_task_holds(pool, some, lifetimes))
@@ -87,10 +87,10 @@ class Tasks:
             views = sorted(filterfalse(is_stale, views), key=lambda call: call.end_ns)
             reads += len(views)
             _runs(name, views, complaints)
-            slots += _slots(name, some, views, _wrong_clocks(lines), complaints)
+            due_times += _due_times(name, some, views, _wrong_clocks(lines), complaints)
         return complaints.verdict(
             f"{counted(holds, 'grant')} of {counted(len(pools), 'pool')}, {counted(reads, 'read')}, "
-            f"{counted(slots, 'slot')} counted",
+            f"{counted(due_times, 'due time')} counted",
             str(rates),
             seen=holds,
         )
@@ -232,19 +232,19 @@ def _reads(pool: str, views: Sequence[Call], complaints: Violations) -> None:
 
 
 def _runs(name: str, views: Sequence[Call], complaints: Violations) -> None:
-    """Runs are at slots, and overlap only if they may. The counters of slots never decrease."""
+    """Runs are at due times, and overlap only if they may. The counters of due times never decrease."""
     for call in views:
         view = call.answer
         runs = view.get("runs", ())
         if len(runs) > 1 and view["overlap"] != "allow":
             complaints.add(f"schedule {name!r} has {len(runs)} runs at the same time", call)
         if any(run["due_at_ms"] % view["every_ms"] for run in runs):
-            complaints.add(f"schedule {name!r} has a run that is not at a slot: {runs}", call)
+            complaints.add(f"schedule {name!r} has a run that is not at a due time: {runs}", call)
     for earlier, call in pairwise(views):
         for count in ("fired", "skipped", "missed"):
             before, after = earlier.answer[count], call.answer[count]
             if earlier.end_ns < call.start_ns and after < before:
-                text = f"schedule {name!r} has {after} slots {count}, but had {before}"
+                text = f"schedule {name!r} has {after} due times {count}, but had {before}"
                 complaints.add(text, earlier, call)
 
 
@@ -261,38 +261,40 @@ def _wrong_clocks(lines: Sequence[Line]) -> list[tuple[int, int]]:
     return periods
 
 
-def _slots(
+def _due_times(
     name: str,
     some: Sequence[Call],
     views: Sequence[Call],
     wrong_clocks: Sequence[tuple[int, int]],
     complaints: Violations,
 ) -> int:
-    """Every slot is counted exactly once. Return the number of slots."""
+    """Every due time is counted exactly once. Return the number of due times."""
     changes = [call for call in some if call.f == "schedule.set"]
     counted = 0
-    # A read has no next slot while the leader computes it.
-    for earlier, call in pairwise(one for one in views if one.answer["next_slot_ms"] is not None):
+    # A read has no next due time while the leader computes it.
+    for earlier, call in pairwise(one for one in views if one.answer["next_due_at_ms"] is not None):
         is_changed = any(
             change.end_ns > earlier.start_ns and change.start_ns < call.end_ns for change in changes
         )
         if is_changed or earlier.end_ns >= call.start_ns:
             continue
         every_ms, reported = call.answer["every_ms"], _count(call) - _count(earlier)
-        slots, rest = divmod(call.answer["next_slot_ms"] - earlier.answer["next_slot_ms"], every_ms)
-        is_step = abs(reported - slots) * every_ms >= STEP_MS_LEAST and any(
+        due_times, rest = divmod(
+            call.answer["next_due_at_ms"] - earlier.answer["next_due_at_ms"], every_ms
+        )
+        is_step = abs(reported - due_times) * every_ms >= STEP_MS_LEAST and any(
             begin_ns < call.end_ns and earlier.start_ns < end_ns
             for begin_ns, end_ns in wrong_clocks
         )
         if not is_step:
-            counted += slots
-            if rest or reported != slots:
-                text = f"schedule {name!r} had {slots} slots, but reports {reported}"
+            counted += due_times
+            if rest or reported != due_times:
+                text = f"schedule {name!r} had {due_times} due times, but reports {reported}"
                 complaints.add(text, earlier, call)
     return counted
 
 
 def _count(read: Call) -> int:
-    """Return the number of slots that a schedule has accounted for."""
+    """Return the number of due times that a schedule has accounted for."""
     count = sum(int(read.answer[name]) for name in ("fired", "skipped", "missed"))
-    return count + (read.answer.get("buffered_slot_ms") is not None)
+    return count + (read.answer.get("buffered_due_at_ms") is not None)

@@ -28,7 +28,7 @@ FIXES: Final = {
         "notices",
     ),
     "schedule-backoff": Fix(
-        "the next slot of a schedule ends the backoff of its run",
+        "the next due time of a schedule ends the backoff of its run",
         partial(edited, Runs, "fire", ("job.state == RETRYING", "False")),
         "database-down",
         "recovers",

@@ -380,8 +380,8 @@ def _why_not_working(world: World, probes: dict[str, Probe]) -> str | None:
         if seqs := _orphans(host.subject):
             return f"requests {seqs} of {host.name} wait, but their clients have disconnected"
     machine = world.timeline.machine
-    if machine.schedules.slots:
-        return f"{len(machine.schedules.slots)} schedules have no next slot"
+    if machine.schedules.due_times:
+        return f"{len(machine.schedules.due_times)} schedules have no next due time"
     return "entries have left work undone" if machine.is_behind else None
 
 

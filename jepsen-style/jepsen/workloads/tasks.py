@@ -1,4 +1,4 @@
-"""Tasks: fair shares for workers that join, leave and fail, and the slots of schedules.
+"""Tasks: fair shares for workers that join, leave and fail, and the due times of schedules.
 
 Only one process uses a session to request work; the session holds the tasks in the last response.
 """

@@ -31,8 +31,8 @@ from coterie.machine.primitives.locks.records import Lock, LockTable
 from coterie.machine.primitives.rooms.gate import Gate
 from coterie.machine.primitives.rooms.room import Room, WindowStep, WindowTimer
 from coterie.machine.primitives.rooms.rooms import Rooms
-from coterie.machine.primitives.schedules.records import Slot
-from coterie.machine.primitives.schedules.slots import Slots
+from coterie.machine.primitives.schedules.due_times import DueTimes
+from coterie.machine.primitives.schedules.records import DueTime
 from coterie.machine.primitives.semaphores import Semaphore, Semaphores
 from coterie.machine.primitives.tasks import tasks as tasks_module
 from coterie.machine.primitives.tasks.pools import PoolWorker, Task, TaskPool
@@ -410,8 +410,8 @@ def _retry_ignores_keys() -> Off:
     return replaced(Job, key_holder=None)
 
 
-def _two_jobs_per_slot() -> Off:
-    """A slot of a schedule puts its job twice."""
+def _two_jobs_per_due_time() -> Off:
+    """A due time of a schedule puts its job twice."""
     put_for = Jobs.put_for
     return replaced(Jobs, put_for=lambda *arguments: put_for(*arguments) and put_for(*arguments))
 
@@ -474,43 +474,47 @@ def _new_data_finished() -> Off:
 # Schedules.
 
 
-def _slots_wait_for_the_wrong_time() -> Off:
-    """Slots computed by a clock that was far ahead are kept when it is corrected."""
-    return replaced(Slots, is_ahead_of=lambda *_: False)
+def _due_times_wait_for_the_wrong_time() -> Off:
+    """Due times computed by a clock that was far ahead are kept when it is corrected."""
+    return replaced(DueTimes, is_ahead_of=lambda *_: False)
 
 
-def _slots_left_out() -> Off:
-    """The leader skips a slot without counting it."""
+def _due_times_left_out() -> Off:
+    """The leader skips a due time without counting it."""
     following = schedules.following
 
-    def hasty(*asked: Any) -> schedules.NextSlot:
+    def hasty(*asked: Any) -> schedules.NextDueTime:
         found = following(*asked)
         every_ms = asked[0].every_ms
-        return found if found.slot_ms is None else found._replace(slot_ms=found.slot_ms + every_ms)
+        return (
+            found
+            if found.due_at_ms is None
+            else found._replace(due_at_ms=found.due_at_ms + every_ms)
+        )
 
     return replaced(schedules, following=hasty)
 
 
-def _late_slots_run() -> Off:
+def _late_due_times_run() -> Off:
     """The catch-up window is ignored."""
-    due = Slots.due
+    due = DueTimes.due
 
-    def eager(self: Slots, slot: Slot) -> None:
-        slot.due_ms = self._core.wall_ms
-        due(self, slot)
+    def eager(self: DueTimes, due_time: DueTime) -> None:
+        due_time.run_at_ms = self._core.wall_ms
+        due(self, due_time)
 
-    return replaced(Slots, due=eager)
+    return replaced(DueTimes, due=eager)
 
 
-def _slots_twice() -> Off:
-    """A schedule forgets its last slot, which is then started twice."""
-    due = Slots.due
+def _due_times_twice() -> Off:
+    """A schedule forgets its last due time, which is then started twice."""
+    due = DueTimes.due
 
-    def amnesiac(self: Slots, slot: Slot) -> None:
-        due(self, slot)
-        slot.schedule.after_ms -= 5_000
+    def amnesiac(self: DueTimes, due_time: DueTime) -> None:
+        due(self, due_time)
+        due_time.schedule.after_ms -= 5_000
 
-    return replaced(Slots, due=amnesiac)
+    return replaced(DueTimes, due=amnesiac)
 
 
 _SECONDS = 15.0
@@ -828,11 +832,11 @@ PLANTS: Final = (
         Simulated(frozenset({"one job per key"}), "mixed", "jobs", seconds=_SECONDS),
     ),
     Plant(
-        "jobs-slot",
-        "a slot of a schedule puts two jobs",
+        "jobs-due-time",
+        "a due time of a schedule puts two jobs",
         "jobs",
-        _two_jobs_per_slot,
-        Simulated(frozenset({"one job per slot"}), "mixed", "jobs,schedules", seconds=_SECONDS),
+        _two_jobs_per_due_time,
+        Simulated(frozenset({"one job per due time"}), "mixed", "jobs,schedules", seconds=_SECONDS),
     ),
     Plant(
         "jobs-orphan",
@@ -887,32 +891,32 @@ PLANTS: Final = (
         Simulated(frozenset({"tasks"}), "mixed", "tasks", seconds=_SECONDS),
     ),
     Plant(
-        "slots-clock",
+        "due-times-clock",
         "schedules stop after the wall clock was ahead for a few seconds",
         "schedules",
-        _slots_wait_for_the_wrong_time,
+        _due_times_wait_for_the_wrong_time,
         Simulated(frozenset({"schedules go on"}), "mixed", "schedules", seconds=_SECONDS),
     ),
     Plant(
-        "slots-missed",
-        "a slot is skipped without being counted",
+        "due-times-missed",
+        "a due time is skipped without being counted",
         "schedules",
-        _slots_left_out,
-        Simulated(frozenset({"slots"}), "mixed", "schedules", seconds=_SECONDS),
+        _due_times_left_out,
+        Simulated(frozenset({"due times"}), "mixed", "schedules", seconds=_SECONDS),
         Real(frozenset({"K8 tasks"}), "tasks", "none", 8.0),
     ),
     Plant(
-        "slots-late",
-        "a slot runs after its catch-up window",
+        "due-times-late",
+        "a run starts after its catch-up window",
         "schedules",
-        _late_slots_run,
-        Simulated(frozenset({"slots"}), "mixed", "schedules", seconds=_SECONDS),
+        _late_due_times_run,
+        Simulated(frozenset({"due times"}), "mixed", "schedules", seconds=_SECONDS),
     ),
     Plant(
-        "slots-twice",
-        "a slot is fired twice",
+        "due-times-twice",
+        "a due time is fired twice",
         "schedules",
-        _slots_twice,
-        Simulated(frozenset({"slots"}), "mixed", "schedules", seconds=_SECONDS),
+        _due_times_twice,
+        Simulated(frozenset({"due times"}), "mixed", "schedules", seconds=_SECONDS),
     ),
 )

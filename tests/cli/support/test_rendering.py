@@ -13,7 +13,7 @@ def test_lines_for_pipes_are_not_shortened() -> None:
 
 
 def test_points_in_time_are_not_durations() -> None:
-    for name in ("started_at_ms", "opens_at_ms", "last_error.at_ms", "since_ms", "next_slot_ms"):
+    for name in ("started_at_ms", "opens_at_ms", "last_error.at_ms", "since_ms", "next_due_at_ms"):
         assert rendering.cell_of(name, 60_000) == "1970-01-01 00:01:00Z"
     for name in ("since_ms_ago", "expires_in_ms"):
         assert rendering.cell_of(name, 5_000) == "5s"

@@ -124,7 +124,7 @@ FIELDS = {
         "paused named " + re.sub(r"(\w+)", r"timing.\1", _TIMING),
         "RunSchedule": "@name",
         # Only the leader sends it.
-        "SetSlot": "@name revision slot_ms jitter_ms missed wall_ms catchup_ms",
+        "SetDueTime": "@name revision due_at_ms jitter_ms missed wall_ms catchup_ms",
     },
     "admin schedules": {"DeleteSchedule": "@name"},
     "use tasks": {

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coterie.api.cron import parse_cron
-from coterie.api.schedules import SlotRequest
+from coterie.api.schedules import DueTimeRequest
 from coterie.node.schedules import MISSED_COUNTED_MAX, answer, following
 from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, MakeApi
@@ -24,7 +24,7 @@ MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
     ],
 )
 def test_other_forms_are_stored_as_plain_cron(text: str, cron: str, zone: str) -> None:
-    """A leader of an earlier version must be able to compute the slots."""
+    """A leader of an earlier version must be able to compute the due times."""
     timing = parse_cron(text)
     assert (timing.cron, timing.timezone) == (cron, zone)
 
@@ -49,7 +49,7 @@ def test_errors_name_the_field_and_the_value(text: str, message: str) -> None:
 
 
 @pytest.mark.parametrize(("window", "fired"), [({}, 1), ({"catchup_window": "5m"}, 0)])
-async def test_each_slot_has_its_own_catchup_window(
+async def test_each_due_time_has_its_own_catchup_window(
     make_api: MakeApi, window: dict[str, str], fired: int
 ) -> None:
     """An outage from 3:01 to 9:00 does not lose the run of 3:05, unless the window is set."""
@@ -61,11 +61,11 @@ async def test_each_slot_has_its_own_catchup_window(
     assert (shown["fired"], shown["missed"]) == (fired, 1 - fired)
 
 
-def test_the_leader_finds_the_last_slot_after_an_outage() -> None:
-    """Also if there are too many missed slots to count."""
+def test_the_leader_finds_the_last_due_time_after_an_outage() -> None:
+    """Also if there are too many missed due times to count."""
     timing = parse_cron("0,5 3 * * *")
-    slot = answer(SlotRequest("a", 1, timing, 0), 9 * HOUR)
-    assert (slot.slot_ms, slot.missed, slot.catchup_ms) == (
+    due_time = answer(DueTimeRequest("a", 1, timing, 0), 9 * HOUR)
+    assert (due_time.due_at_ms, due_time.missed, due_time.catchup_ms) == (
         3 * HOUR + 5 * MINUTE,
         1,
         DAY - 5 * MINUTE,

@@ -40,14 +40,14 @@ async def test_set_run_and_delete(any_api: Api) -> None:
     assert (job["tube"], job["body"], job["name"], job["schedule"]) == ("cron", "a", "a", "a")
 
 
-async def test_each_slot_puts_a_job(make_api: MakeApi) -> None:
+async def test_each_due_time_puts_a_job(make_api: MakeApi) -> None:
     api = await make_api(LocalNode(wall_ms=10 * HOUR_MS + 1))
     await schedule(api, overlap="allow")
     for _ in range(3):
         await api.advance(HOUR_MS)
     shown = (await api.get("/v1/schedules/a")).body
     assert [run["due_at_ms"] // HOUR_MS for run in shown["runs"]] == [11, 12, 13]
-    assert (shown["state"], shown["fired"], shown["next_slot_ms"]) == ("ready", 3, 14 * HOUR_MS)
+    assert (shown["state"], shown["fired"], shown["next_due_at_ms"]) == ("ready", 3, 14 * HOUR_MS)
 
 
 @pytest.mark.parametrize("in_batch", [False, True])

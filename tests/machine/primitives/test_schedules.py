@@ -1,4 +1,4 @@
-"""Schedules: their settings, their slots, and the jobs that they put."""
+"""Schedules: their settings, their due times, and the jobs that they put."""
 
 from __future__ import annotations
 
@@ -29,6 +29,8 @@ from coterie.api.schedules import (
     BUFFER,
     SKIP,
     DeleteSchedule,
+    DueTimeOutdated,
+    DueTimeSet,
     JobTemplate,
     RunSchedule,
     ScheduleDeleted,
@@ -36,10 +38,8 @@ from coterie.api.schedules import (
     ScheduleRan,
     ScheduleSet,
     ScheduleView,
+    SetDueTime,
     SetSchedule,
-    SetSlot,
-    SlotSet,
-    SlotVoid,
     Timing,
 )
 from coterie.api.schema.base import InvalidSetting, Outcome, QueueFull
@@ -69,13 +69,13 @@ class ScheduleDrive(Drive):
         assert view is not None
         return view
 
-    def slot(self, slot_ms: int | None, jitter_ms: int = 0, missed: int = 0) -> Outcome:
-        """Set the next slot of the only schedule that needs one."""
-        (wanted,) = self.machine.schedules.slots.requests()
-        return self.one(SetSlot(wanted.name, wanted.revision, slot_ms, jitter_ms, missed))
+    def set_due_time(self, due_at_ms: int | None, jitter_ms: int = 0, missed: int = 0) -> Outcome:
+        """Set the next due time of the only schedule that needs one."""
+        (wanted,) = self.machine.schedules.due_times.requests()
+        return self.one(SetDueTime(wanted.name, wanted.revision, due_at_ms, jitter_ms, missed))
 
-    def slots_of_runs(self) -> list[int]:
-        """Return the slots of the jobs of schedule a that are in progress."""
+    def due_times_of_runs(self) -> list[int]:
+        """Return the due times of the jobs of schedule a that are in progress."""
         return [run.due_at_ms for run in self.schedule().runs]
 
     def finish_jobs(self) -> None:
@@ -106,7 +106,7 @@ def only(command: SetSchedule, *settings: str) -> SetSchedule:
 def every(
     overlap: int = SKIP, catchup_ms: int = 100, every_ms: int = 1_000, name: str = "a", **job: Any
 ) -> SetSchedule:
-    """Set a schedule that puts its jobs into the tube mail. The tests choose its slots."""
+    """Set a schedule that puts its jobs into the tube mail. The tests choose its due times."""
     timing = Timing(every_ms, overlap=overlap, catchup_ms=catchup_ms)
     return only(SetSchedule(name, timing, JobTemplate("mail", **job)))
 
@@ -117,11 +117,11 @@ def pause(paused: bool = True, name: str = "a") -> SetSchedule:
 
 
 def scheduled(overlap: int = SKIP, catchup_ms: int = 100) -> ScheduleDrive:
-    """Return a state machine at wall time 1000 with schedule a, whose next slot is 2000."""
+    """Return a state machine at wall time 1000 with schedule a, whose next due time is 2000."""
     drive = ScheduleDrive()
     drive.wall_ms = 1_000
     drive.one(every(overlap, catchup_ms))
-    assert drive.slot(2_000) == SlotSet()
+    assert drive.set_due_time(2_000) == DueTimeSet()
     return drive
 
 
@@ -137,7 +137,7 @@ class TestSettings:
         for command, result, events in steps:
             assert (drive.one(command).result, drive.events()) == (result, events)
 
-    def test_a_new_job_keeps_the_next_slot(self) -> None:
+    def test_a_new_job_keeps_the_next_due_time(self) -> None:
         drive = scheduled()
         drive.one(only(SetSchedule("a", job=JobTemplate(body=b"new")), "job.body"))
         drive.wall(2_000)
@@ -148,7 +148,7 @@ class TestSettings:
         drive.wall(2_000)
         drive.wall_ms = 500
         assert drive.one(every(every_ms=7_000)) == ScheduleSet("a", "changed", False)
-        (wanted,) = drive.machine.schedules.slots.requests()
+        (wanted,) = drive.machine.schedules.due_times.requests()
         assert (wanted.timing.every_ms, wanted.after_ms) == (7_000, 2_000)
         assert drive.schedule().fired == 1
 
@@ -226,72 +226,72 @@ class TestSettings:
         assert drive.machine.core.accounts.of("ann").numbers["jobs"] == 1
 
 
-class TestSlots:
-    def test_a_schedule_waits_for_its_slot_and_its_jitter(self) -> None:
+class TestDueTimes:
+    def test_a_schedule_waits_for_its_due_time_and_its_jitter(self) -> None:
         drive = ScheduleDrive()
         drive.wall_ms = 1_000
         drive.ask(every())
-        (wanted,) = drive.machine.schedules.slots.requests()
+        (wanted,) = drive.machine.schedules.due_times.requests()
         assert (wanted.name, wanted.after_ms) == ("a", 1_000)
-        assert drive.slot(2_000, 30) == SlotSet()
-        assert drive.machine.schedules.slots.requests() == []
+        assert drive.set_due_time(2_000, 30) == DueTimeSet()
+        assert drive.machine.schedules.due_times.requests() == []
         assert drive.machine.next_wall_ms() == 2_030
         drive.wall(2_029)
         assert taken(drive) == []
         drive.wall(2_030)
-        assert drive.slots_of_runs() == [2_000]
+        assert drive.due_times_of_runs() == [2_000]
 
-    def test_slots_increase(self) -> None:
+    def test_due_times_increase(self) -> None:
         """Also if the clock is set back."""
         drive = scheduled(ALLOW)
         drive.wall(2_000)
         drive.wall(500)
-        (wanted,) = drive.machine.schedules.slots.requests()
+        (wanted,) = drive.machine.schedules.due_times.requests()
         assert wanted.after_ms == 2_000
-        assert drive.slot(2_000) == SlotVoid()
-        assert drive.slot(1_500) == SlotVoid()
-        assert drive.slot(3_000) == SlotSet()
+        assert drive.set_due_time(2_000) == DueTimeOutdated()
+        assert drive.set_due_time(1_500) == DueTimeOutdated()
+        assert drive.set_due_time(3_000) == DueTimeSet()
         drive.wall(2_999)
         assert drive.schedule().fired == 1
         drive.wall(3_000)
         assert drive.schedule().fired == 2
 
-    def test_only_the_first_slot_is_accepted(self) -> None:
+    def test_only_the_first_due_time_is_accepted(self) -> None:
         """Two leaders may have calculated one."""
         drive = ScheduleDrive()
         drive.ask(every())
-        (wanted,) = drive.machine.schedules.slots.requests()
-        answer = SetSlot("a", wanted.revision, 50)
-        assert drive.one(answer) == SlotSet()
-        assert drive.one(answer) == SlotVoid()
+        (wanted,) = drive.machine.schedules.due_times.requests()
+        answer = SetDueTime("a", wanted.revision, 50)
+        assert drive.one(answer) == DueTimeSet()
+        assert drive.one(answer) == DueTimeOutdated()
         drive.ask(DeleteSchedule("a"), every())
-        assert drive.one(answer) == SlotVoid()
-        assert drive.one(SetSlot("x", 1, 50)) == SlotVoid()
+        assert drive.one(answer) == DueTimeOutdated()
+        assert drive.one(SetDueTime("x", 1, 50)) == DueTimeOutdated()
 
-    def test_schedules_without_a_slot_are_in_order(self) -> None:
+    def test_schedules_without_a_due_time_are_in_order(self) -> None:
         """Of increasing revisions."""
         drive = ScheduleDrive()
         drive.ask(*(every(name=name) for name in "cab"))
-        asked = drive.machine.schedules.slots.requests()
+        asked = drive.machine.schedules.due_times.requests()
         assert [wanted.name for wanted in asked] == ["c", "a", "b"]
-        assert drive.machine.schedules.slots.requests(asked[0].revision, 1) == asked[1:2]
+        assert drive.machine.schedules.due_times.requests(asked[0].revision, 1) == asked[1:2]
 
-    def test_a_late_slot_is_missed(self) -> None:
+    def test_a_late_due_time_is_missed(self) -> None:
         """If it is older than the catch-up window."""
         drive = scheduled(catchup_ms=100)
         drive.wall(2_101)
         assert (drive.schedule().fired, drive.schedule().missed) == (0, 1)
-        drive.slot(3_000, 50)
+        drive.set_due_time(3_000, 50)
         drive.wall(3_150)
         assert (drive.schedule().fired, drive.schedule().missed) == (1, 1)
 
-    def test_many_due_slots_are_spread_over_entries(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_many_due_times_are_spread_over_entries(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Also on nodes that are behind."""
         drive = ScheduleDrive()
         drive.wall_ms = 1_000
         drive.ask(*(every(name=name) for name in "abcde"))
-        asked = drive.machine.schedules.slots.requests()
-        drive.ask(*(SetSlot(one.name, one.revision, 2_000) for one in asked))
+        asked = drive.machine.schedules.due_times.requests()
+        drive.ask(*(SetDueTime(one.name, one.revision, 2_000) for one in asked))
         set_steps(monkeypatch, 60)
         fired = []
         for _ in range(3):
@@ -302,11 +302,11 @@ class TestSlots:
         assert fired == [["a", "b"], ["c", "d"], ["e"]]
         assert drive.machine.next_wall_ms() is None
 
-    def test_missed_slots_are_counted(self) -> None:
+    def test_missed_due_times_are_counted(self) -> None:
         """The leader reports their number."""
         drive = ScheduleDrive()
         drive.ask(every())
-        drive.slot(5_000, missed=7)
+        drive.set_due_time(5_000, missed=7)
         assert drive.schedule().missed == 7
         assert drive.events() == [("missed", "a")]
 
@@ -314,10 +314,13 @@ class TestSlots:
         """A new schedule starts again."""
         drive = ScheduleDrive()
         drive.ask(every())
-        assert drive.slot(None) == SlotSet()
-        assert (drive.machine.schedules.slots.requests(), drive.schedule().state) == ([], "over")
+        assert drive.set_due_time(None) == DueTimeSet()
+        assert (drive.machine.schedules.due_times.requests(), drive.schedule().state) == (
+            [],
+            "over",
+        )
         drive.ask(every(every_ms=2_000))
-        assert (len(drive.machine.schedules.slots.requests()), drive.schedule().state) == (
+        assert (len(drive.machine.schedules.due_times.requests()), drive.schedule().state) == (
             1,
             "scheduled",
         )
@@ -331,45 +334,45 @@ class TestSlots:
 
 
 class TestOverlap:
-    def three_slots(self, overlap: int) -> ScheduleDrive:
-        """Let three slots pass during a run."""
+    def three_due_times(self, overlap: int) -> ScheduleDrive:
+        """Let three due times pass during a run."""
         drive = scheduled(overlap)
-        for slot_ms in (2_000, 3_000, 4_000):
-            drive.wall(slot_ms)
-            drive.slot(slot_ms + 1_000)
+        for due_at_ms in (2_000, 3_000, 4_000):
+            drive.wall(due_at_ms)
+            drive.set_due_time(due_at_ms + 1_000)
         return drive
 
     def test_overlap_skip(self) -> None:
-        """The other slots are counted."""
-        view = self.three_slots(SKIP).schedule()
+        """The other due times are counted."""
+        view = self.three_due_times(SKIP).schedule()
         assert ([run.due_at_ms for run in view.runs], view.skipped) == ([2_000], 2)
 
     def test_overlap_buffer(self) -> None:
         """One more run starts after the current one."""
-        drive = self.three_slots(BUFFER)
-        assert (drive.schedule().buffered_slot_ms, drive.schedule().skipped) == (3_000, 1)
+        drive = self.three_due_times(BUFFER)
+        assert (drive.schedule().buffered_due_at_ms, drive.schedule().skipped) == (3_000, 1)
         drive.finish_jobs()
         view = drive.schedule()
-        assert ([run.due_at_ms for run in view.runs], view.buffered_slot_ms) == ([3_000], None)
+        assert ([run.due_at_ms for run in view.runs], view.buffered_due_at_ms) == ([3_000], None)
         assert (view.fired, view.skipped) == (2, 1)
 
     def test_overlap_allow(self) -> None:
         """Each run is a job of its own."""
-        drive = self.three_slots(ALLOW)
+        drive = self.three_due_times(ALLOW)
         jobs = taken(drive, limit=9)
         drive.one(DeleteJob(jobs[1].job, jobs[1].token))
-        assert drive.slots_of_runs() == [2_000, 4_000]
+        assert drive.due_times_of_runs() == [2_000, 4_000]
 
     def test_overlap_allow_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Further slots are skipped."""
+        """Further due times are skipped."""
         monkeypatch.setattr("coterie.machine.primitives.schedules.runs.RUNS_PER_SCHEDULE_MAX", 2)
-        view = self.three_slots(ALLOW).schedule()
+        view = self.three_due_times(ALLOW).schedule()
         assert (len(view.runs), view.skipped) == (2, 1)
 
 
 class TestManualRuns:
     def test_run_a_schedule_manually(self) -> None:
-        """Its next slot does not change."""
+        """Its next due time does not change."""
         drive = scheduled(BUFFER)
         drive.wall_ms = 1_500
         whats = [drive.one(RunSchedule("a")) for _ in range(3)]
@@ -379,9 +382,9 @@ class TestManualRuns:
             ScheduleRan("a", "skipped", reason="overlap"),
         ]
         assert [run.due_at_ms for run in drive.schedule().runs] == [1_500]
-        assert drive.schedule().next_slot_ms == 2_000
+        assert drive.schedule().next_due_at_ms == 2_000
 
-    def test_a_paused_schedule_has_no_slots(self) -> None:
+    def test_a_paused_schedule_has_no_due_times(self) -> None:
         """They are not made up for. The schedule can be run manually."""
         drive = scheduled()
         assert drive.one(pause()) == ScheduleSet("a", "changed", True)
@@ -389,16 +392,16 @@ class TestManualRuns:
         drive.wall(9_000)
         assert drive.one(RunSchedule("a")) == ScheduleRan("a", "started", 1)
         assert drive.one(pause(False)) == ScheduleSet("a", "changed", False)
-        (wanted,) = drive.machine.schedules.slots.requests()
+        (wanted,) = drive.machine.schedules.due_times.requests()
         assert wanted.after_ms == 9_000
         assert drive.schedule().missed == 0
 
     def test_a_repeated_pause_has_no_effect(self) -> None:
         drive = ScheduleDrive()
         drive.ask(every())
-        before = drive.machine.schedules.slots.requests()
+        before = drive.machine.schedules.due_times.requests()
         drive.ask(pause(False))
-        assert drive.machine.schedules.slots.requests() == before
+        assert drive.machine.schedules.due_times.requests() == before
 
     def test_a_repeated_put_keeps_the_pause(self) -> None:
         """Unless it has another value."""
@@ -411,10 +414,10 @@ class TestManualRuns:
 
 
 class TestJobs:
-    def slots(self, drive: ScheduleDrive, count: int = 1) -> list[Reservation]:
-        """Let slots pass, and reserve their jobs."""
+    def let_pass(self, drive: ScheduleDrive, count: int = 1) -> list[Reservation]:
+        """Let due times pass, and reserve their jobs."""
         for _ in range(count):
-            drive.slot(drive.wall_ms + 1_000)
+            drive.set_due_time(drive.wall_ms + 1_000)
             drive.machine = reloaded(drive.machine)
             drive.wall(drive.wall_ms + 1_000)
         return taken(drive, limit=20, worker="w")
@@ -424,7 +427,7 @@ class TestJobs:
         self, drive: ScheduleDrive, overlap: int, started: int
     ) -> None:
         drive.one(every(overlap))
-        jobs = self.slots(drive, 4)
+        jobs = self.let_pass(drive, 4)
         assert [(job.name, job.body) for job in jobs] == [("a", b"a")] * started
         view = drive.schedule()
         assert (view.state, [run.job for run in view.runs]) == ("running", ids(jobs))
@@ -439,13 +442,13 @@ class TestJobs:
     ) -> None:
         drive.one(SetTube("mail", 1))
         drive.one(every(key="k", group="g"))
-        (job,) = self.slots(drive)
+        (job,) = self.let_pass(drive)
         drive.one(FailJob(job.job, job.token, error=FAILURE))
         view = drive.schedule()
         assert (view.state, view.failures, view.failing) == ("failed", 1, True)
         assert view.last_error is not None
         assert view.last_error.type == FAILURE.type
-        assert ids(self.slots(drive)) == [2]
+        assert ids(self.let_pass(drive)) == [2]
         assert (drive.schedule().failing, drive.schedule().skipped) == (False, 0)
         assert seen(drive, job.job).last_error is not None
 
@@ -453,7 +456,7 @@ class TestJobs:
         self, drive: ScheduleDrive
     ) -> None:
         drive.one(every(retry=Retry(2)))
-        (job,) = self.slots(drive)
+        (job,) = self.let_pass(drive)
         drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
         assert drive.schedule().state == "retrying"
         assert drive.one(RunSchedule("a")) == ScheduleRan("a", "started", 1)
@@ -463,30 +466,30 @@ class TestJobs:
 
     def test_a_job_that_an_operator_retries_is_a_run_again(self, drive: ScheduleDrive) -> None:
         drive.one(every())
-        (job,) = self.slots(drive)
+        (job,) = self.let_pass(drive)
         drive.one(FailJob(job.job, job.token, error=FAILURE))
         drive.one(RetryJobs("mail"))
-        (again,) = self.slots(drive)
+        (again,) = self.let_pass(drive)
         assert (again.job, drive.schedule().skipped) == (job.job, 1)
 
     def test_retried_runs_do_not_overlap(self, drive: ScheduleDrive) -> None:
         drive.one(every())
         for _ in range(4):
-            (job,) = self.slots(drive)
+            (job,) = self.let_pass(drive)
             drive.one(FailJob(job.job, job.token, error=FAILURE))
         drive.one(RetryJobs("mail"))
         for id in range(1, 5):
-            (job,) = self.slots(drive)
+            (job,) = self.let_pass(drive)
             assert job.job == id
             drive.one(DeleteJob(job.job, job.token))
-        assert ids(self.slots(drive)) == [5]
+        assert ids(self.let_pass(drive)) == [5]
 
     def test_a_retried_run_does_not_block_the_run_that_it_waits_for(
         self, drive: ScheduleDrive
     ) -> None:
         drive.one(SetTube("mail", 1))
         drive.one(every(group="g"))
-        (job,) = self.slots(drive)
+        (job,) = self.let_pass(drive)
         drive.ask(FailJob(job.job, job.token), RunSchedule("a"), KickJob(job.job))
         (current,) = taken(drive, limit=9)
         drive.one(DeleteJob(current.job, current.token))
@@ -498,41 +501,41 @@ class TestJobs:
         monkeypatch.setattr(limits, "JOBS_MAX", 1)
         job, token = held(drive, key="k")
         drive.one(every(key="k"))
-        assert (self.slots(drive), drive.schedule().state) == ([], "scheduled")
+        assert (self.let_pass(drive), drive.schedule().state) == ([], "scheduled")
         drive.one(FailJob(job, token))
-        assert (self.slots(drive, 2), drive.schedule().state) == ([], "failed")
+        assert (self.let_pass(drive, 2), drive.schedule().state) == ([], "failed")
         error = drive.schedule().last_error
         assert (error.type, "limit of jobs" in error.message) == ("queue_full", True)
         assert "limit of" not in str([*drive.machine.dump()]), "a stored text could never change"
         drive.one(CancelJob(job))
-        assert (ids(self.slots(drive)), drive.schedule().failing) == ([2], False)
+        assert (ids(self.let_pass(drive)), drive.schedule().failing) == ([2], False)
 
     @pytest.mark.parametrize(("overlap", "expected"), [(SKIP, [1]), (BUFFER, [1]), (ALLOW, [1, 2])])
-    def test_a_slot_ends_the_backoff_and_then_follows_overlap(
+    def test_a_due_time_ends_the_backoff_and_then_follows_overlap(
         self, drive: ScheduleDrive, overlap: int, expected: list[int]
     ) -> None:
         drive.one(every(overlap, retry=Retry(delay_ms=3_600_000)))
-        (job,) = self.slots(drive)
+        (job,) = self.let_pass(drive)
         drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
-        assert ids(self.slots(drive)) == expected
-        assert (drive.schedule().buffered_slot_ms is not None) == (overlap == BUFFER)
+        assert ids(self.let_pass(drive)) == expected
+        assert (drive.schedule().buffered_due_at_ms is not None) == (overlap == BUFFER)
 
-    def test_a_slot_does_not_end_the_backoff_after_a_death(self, drive: ScheduleDrive) -> None:
+    def test_a_due_time_does_not_end_the_backoff_after_a_death(self, drive: ScheduleDrive) -> None:
         """The job would start together with its neighbours again, and one of them is the culprit."""
         drive.one(every())
         drive.one(PutJob("mail", b"neighbour"))
-        assert len(self.slots(drive)) == 2
+        assert len(self.let_pass(drive)) == 2
         drive.at(drive.machine.core.now_ms + 60_000)
         assert drive.schedule().state == "retrying"
-        self.slots(drive)
+        self.let_pass(drive)
         assert drive.schedule().state == "retrying"
 
-    def test_a_slot_does_not_end_a_delay_without_an_error(self, drive: ScheduleDrive) -> None:
+    def test_a_due_time_does_not_end_a_delay_without_an_error(self, drive: ScheduleDrive) -> None:
         drive.one(every())
         for error in FAILURE, None:
-            (job,) = self.slots(drive)
+            (job,) = self.let_pass(drive)
             drive.one(ReleaseJob(job.job, job.token, delay_ms=3_600_000, error=error))
-        assert self.slots(drive) == []
+        assert self.let_pass(drive) == []
 
     @pytest.mark.parametrize("end", [None, pause(), every(every_ms=5_000)])
     def test_a_schedule_is_failing_from_the_third_failure_in_a_row(
@@ -541,9 +544,9 @@ class TestJobs:
         drive.one(every())
         for _ in range(3):
             assert not drive.schedule().failing
-            (job,) = self.slots(drive)
+            (job,) = self.let_pass(drive)
             drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
-        (job,) = self.slots(drive)
+        (job,) = self.let_pass(drive)
         assert drive.schedule().failing
         drive.one(end or DeleteJob(job.job, job.token))
         assert not drive.schedule().failing
@@ -552,10 +555,10 @@ class TestJobs:
         drive.ask(SetTube("mail", 1), FailJob(*held(drive)))
         drive.one(every(key="k", group="g"))
         for _ in range(13):
-            (job,) = self.slots(drive)
+            (job,) = self.let_pass(drive)
             drive.one(FailJob(job.job, job.token, error=FAILURE))
         assert [*drive.machine.jobs.store.jobs] == [1, *range(5, 15)]
-        (job,) = self.slots(drive)
+        (job,) = self.let_pass(drive)
         batched = drive.one(Batch((FailJob(job.job, job.token), CancelJob(5)), atomic=True))
         assert batched.outcomes[1].cancelled
 
@@ -571,20 +574,22 @@ class TestJobs:
         drive.one(every())
         drive.ask(RunSchedule("a"), end)
         assert drive.schedule().runs == []
-        assert ids(self.slots(drive)) == [2]
+        assert ids(self.let_pass(drive)) == [2]
 
     def test_a_schedule_that_is_created_again_does_not_overlap_its_old_job(
         self, drive: ScheduleDrive
     ) -> None:
         drive.one(every())
-        self.slots(drive)
+        self.let_pass(drive)
         drive.one(DeleteSchedule("a"))
         drive.one(every())
-        assert self.slots(drive) == []
+        assert self.let_pass(drive) == []
 
-    def test_a_buffered_slot_cannot_make_an_atomic_batch_fail(self, drive: ScheduleDrive) -> None:
+    def test_a_buffered_due_time_cannot_make_an_atomic_batch_fail(
+        self, drive: ScheduleDrive
+    ) -> None:
         drive.one(every(BUFFER, key="k"))
-        (job,) = self.slots(drive, 2)
+        (job,) = self.let_pass(drive, 2)
         commands = (DeleteJob(job.job, job.token), put(key="other"))
         batched = drive.one(Batch(commands, atomic=True))
         assert isinstance(batched, Batched)
@@ -617,7 +622,10 @@ class TestSnapshot:
         loaded = ScheduleDrive(load_checked(plain(drive)))
         loaded.seqs = dict(drive.seqs)
         assert loaded.machine.next_wall_ms() == drive.machine.next_wall_ms() == 2_000
-        assert loaded.machine.schedules.slots.requests() == drive.machine.schedules.slots.requests()
+        assert (
+            loaded.machine.schedules.due_times.requests()
+            == drive.machine.schedules.due_times.requests()
+        )
         for step in (drive, loaded):
             step.wall(2_005)
             step.finish_jobs()

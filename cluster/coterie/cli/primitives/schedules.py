@@ -81,10 +81,10 @@ def next_runs(client: BlockingClient, values: dict[str, Any], response: Any) -> 
         timing = Timing(view.every_ms or 0, view.start_ms or 0, view.cron or "", zone)
         after_ms, runs = int(time.time() * 1_000), []
         for _ in range(NEXT_RUNS_SHOWN):
-            if (slot_ms := following(timing, after_ms, after_ms).slot_ms) is not None:
-                at = datetime.fromtimestamp(slot_ms / 1_000, ZoneInfo(zone))
+            if (due_at_ms := following(timing, after_ms, after_ms).due_at_ms) is not None:
+                at = datetime.fromtimestamp(due_at_ms / 1_000, ZoneInfo(zone))
                 runs.append(f"{at:%a %Y-%m-%d %H:%M:%S %Z}")
-                after_ms = slot_ms
+                after_ms = due_at_ms
     except (CoterieError, ValueError, KeyError):
         # The user may lack the right to read, or this machine may not know the time zone.
         return ""
@@ -108,7 +108,7 @@ def overview(page: dict[str, Any]) -> list[dict[str, Any]]:
             else f"every {spell(each['every_ms'])}",
             "tube": each["job"]["tube"],
             "state": each["state"],
-            "next_run_ms": each["next_due_ms"],
+            "next_run_ms": each["next_run_at_ms"],
             "last_result": each["last_run"] and each["last_run"]["result"],
         }
         for each in page["schedules"]

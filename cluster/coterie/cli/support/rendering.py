@@ -21,7 +21,7 @@ from coterie.api.schema.durations import roughly
 from coterie.cli.support import exact_json
 
 FORMATS = ("table", "json", "yaml", "name")
-TIMESTAMP_FIELDS = re.compile(r"((\w+_)?(at|slot)|expires|next_due|next_run|since|start)_ms")
+TIMESTAMP_FIELDS = re.compile(r"((\w+_)?at|expires|next_run|since|start)_ms")
 """Fields that are milliseconds since 1970; all others that end in `_ms` are durations."""
 PAYLOAD_FIELDS = frozenset(["body", "data", "meta"])
 CELL_WIDTH_MAX = 60

@@ -892,7 +892,7 @@ class JobTemplate(Result, frozen=True, kw_only=True):
 
 
 class RunView(Result, frozen=True, kw_only=True):
-    """A job of a schedule that is in progress. `due_at_ms` is its slot, in milliseconds since 1970.
+    """A job of a schedule that is in progress. `due_at_ms` is its due time, in milliseconds since 1970.
 
     `reserved_for_ms` is null unless the job is reserved.
     """
@@ -936,9 +936,9 @@ class ScheduleView(Result, frozen=True, kw_only=True):
     jitter_ms: int
     paused: bool
     job: JobTemplate
-    next_slot_ms: int | None = None
-    next_due_ms: int | None = None
-    buffered_slot_ms: int | None = None
+    next_due_at_ms: int | None = None
+    next_run_at_ms: int | None = None
+    buffered_due_at_ms: int | None = None
     runs: list[RunView]
     fired: int
     skipped: int
@@ -955,12 +955,13 @@ class ScheduleSummary(Result, frozen=True, kw_only=True):
     """One schedule, with its settings and its `runs` that are in progress, oldest first.
 
     `state` is `running` while a worker has its job, and otherwise the state of that job. Without a job, it is
-    `paused`; or `failed`, from the time when a job is given up or refused until the next slot; or `over` if there is no further slot.
+    `paused`; or `failed`, from the time when a job is given up or refused until the next due time; or `over` if there is no further due time.
 
-    `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known yet;
-    `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. The default
-    `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one. `fired`, `skipped` and
-    `missed` count slots, and `failures` counts the failed attempts since the last success. `failing`: the
+    `next_due_at_ms` is the next due time, in milliseconds since 1970; null if there is none, or if it is not known yet.
+    `next_run_at_ms` is that time plus the jitter. `buffered_due_at_ms` is the due time of a run that waits for the current run to end.
+
+    The default `catchup_window_ms` of a cron expression is that of its next due time, or 0 without one. `fired`, `skipped` and
+    `missed` count due times, and `failures` counts the failed attempts since the last success. `failing`: the
     schedule has a warning because of these, or because it is `failed`.
     """
 
@@ -975,9 +976,9 @@ class ScheduleSummary(Result, frozen=True, kw_only=True):
     jitter_ms: int
     paused: bool
     job: JobTemplate
-    next_slot_ms: int | None = None
-    next_due_ms: int | None = None
-    buffered_slot_ms: int | None = None
+    next_due_at_ms: int | None = None
+    next_run_at_ms: int | None = None
+    buffered_due_at_ms: int | None = None
     runs: list[RunView]
     fired: int
     skipped: int

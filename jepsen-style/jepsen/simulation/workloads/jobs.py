@@ -291,7 +291,7 @@ class JobChecker(Checker):
                     self.complain("one job per key", f"{event} at {entry.index}")
 
     def _scheduled(self, entry: Entry) -> None:
-        """Check that a slot of a schedule puts exactly one job, and that nothing else does."""
+        """Check that a due time of a schedule puts exactly one job, and that nothing else does."""
         asked = {one.outcome.job for one in entry.fresh if isinstance(one.outcome, JobPut)}
         nothing = Event("", "", "")
         for before, event in pairwise([nothing, *entry.events, nothing]):
@@ -305,7 +305,7 @@ class JobChecker(Checker):
                 self._live[id] = Live(before.name, None, 60_000, 0, None, is_scheduled=True)
                 self.count("scheduled")
             if is_put != is_fired:
-                self.complain("one job per slot", f"{before} and {event} at {entry.index}")
+                self.complain("one job per due time", f"{before} and {event} at {entry.index}")
 
     def _inspect(self, entry: Entry, command: Command | None, outcome: Outcome) -> None:
         if isinstance(outcome, JobPut) and isinstance(command, PutJob):
@@ -452,7 +452,7 @@ class JobChecker(Checker):
                     job.due_ms, job.date_ms = entry.now_ms + outcome.ready_in_ms, None
                     self.count("backed off")
                 if job.is_scheduled and command.error:
-                    job.due_ms = 0  # The next slot ends its backoff.
+                    job.due_ms = 0  # The next due time ends its backoff.
             self.count(type(command).__name__.removesuffix("Job").lower())
 
     def _purged(self, entry: Entry) -> None:

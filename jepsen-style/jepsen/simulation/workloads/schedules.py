@@ -1,6 +1,6 @@
 """Schedules: they are set, paused and deleted, while workers finish, fail or forget their jobs.
 
-The checker gets slots from events, and calculates them independently. `jobs.py` checks that each slot puts one job.
+The checker gets due times from events, and calculates them independently. `jobs.py` checks that each due time puts one job.
 """
 
 from __future__ import annotations
@@ -41,26 +41,26 @@ _ONLY_PAUSED = 1
 
 
 class ScheduleChecker(Checker):
-    """Check that each slot is accounted for exactly once, and that runs overlap only if they may."""
+    """Check that each due time is accounted for exactly once, and that runs overlap only if they may."""
 
     def __init__(self, complain: Complain) -> None:
         super().__init__(complain)
-        # By schedule: its last slot, the missed slots since, the last slot that has run, and the buffered one.
-        self._slots: dict[str, int] = {}
+        # By schedule: its last due time, the missed due times since, the last due time that has run, and the buffered one.
+        self._due_times: dict[str, int] = {}
         self._passed: dict[str, int] = {}
         self._ran: dict[str, int] = {}
         self._buffered: dict[str, int] = {}
         self._wall_ms = self._wall_before_ms = 0
 
     def applied(self, entry: Entry) -> None:
-        """Check the slots of an entry, and the schedules after it."""
+        """Check the due times of an entry, and the schedules after it."""
         machine = entry.machine
         self._follow_clock(machine.core.wall_ms)
-        self._follow_slots(entry)
+        self._follow_due_times(entry)
         for name in machine.schedules.names:
             view = machine.schedules.summary(name, entry.now_ms)
             latest_ms = machine.core.wall_ms + 2 * CLOCK_STEP_MS + (view.every_ms or 0)
-            if (view.next_slot_ms or 0) > latest_ms and not machine.is_behind:
+            if (view.next_due_at_ms or 0) > latest_ms and not machine.is_behind:
                 self.complain("schedules go on", f"{view} after {entry.index}")
             # The clients of the workload `jobs` override this for their tube, with retries by id.
             runs = [run for run in view.runs if machine.jobs.views.tube_of(run.job) == TUBE]
@@ -71,78 +71,82 @@ class ScheduleChecker(Checker):
         """Check that every schedule continues."""
         for name in machine.schedules.names:
             view = machine.schedules.summary(name, machine.now_ms)
-            if not view.paused and view.next_slot_ms is None:
-                self.complain("schedules go on", f"{view} has no next slot")
+            if not view.paused and view.next_due_at_ms is None:
+                self.complain("schedules go on", f"{view} has no next due time")
 
     def _follow_clock(self, wall_ms: int) -> None:
-        """After the clock was set back, slots may be missing until it has caught up."""
+        """After the clock was set back, due times may be missing until it has caught up."""
         if wall_ms < self._wall_ms - CLOCK_STEP_MS:
             self._wall_before_ms = max(self._wall_before_ms, self._wall_ms)
             self._wall_ms = wall_ms
-            self._slots.clear()
+            self._due_times.clear()
         elif 0 < self._wall_before_ms <= wall_ms:
             self._wall_before_ms = 0
-            self._slots.clear()
+            self._due_times.clear()
         self._wall_ms = max(self._wall_ms, wall_ms)
 
-    def _follow_slots(self, entry: Entry) -> None:
-        """Check the events of schedules in order. A manual run has no slot, but can fill the buffer."""
+    def _follow_due_times(self, entry: Entry) -> None:
+        """Check the events of schedules in order. A manual run has no due time, but can fill the buffer."""
         events = [event for event in entry.events if event.kind == "schedule"]
         wall_ms = entry.machine.core.wall_ms
         manual: set[int] = set()
         for _, _, ran in entry.fresh:
             if isinstance(ran, ScheduleRan):
                 made = "fired" if ran.run == "started" else ran.run, ran.name, wall_ms, ran.job
-                # It comes after a slot with the same time.
+                # It comes after a scheduled run with the same due time.
                 for at, event in reversed(list(enumerate(events))):
                     more = dict(event.more)
-                    found = event.what, event.name, more.get("slot_ms"), more.get("job")
+                    found = event.what, event.name, more.get("due_at_ms"), more.get("job")
                     if at not in manual and found == made:
                         manual.add(at)
                         break
         for at, event in enumerate(events):
             if at not in manual:
-                self._slot(entry, event)
+                self._due_time(entry, event)
             elif event.what == "buffered":
                 self._buffered[event.name] = wall_ms
 
-    def _slot(self, entry: Entry, event: Event) -> None:
-        """Check that slots are multiples of the interval, increase, and that none is missing."""
+    def _due_time(self, entry: Entry, event: Event) -> None:
+        """Check that due times are multiples of the interval, increase, and that none is missing."""
         more: dict[str, Any] = dict(event.more)
-        key, slot_ms = event.name, more.get("slot_ms")
+        key, due_at_ms = event.name, more.get("due_at_ms")
         if event.what in {"resumed", "paused", "removed"}:
-            self._slots.pop(key, None)
+            self._due_times.pop(key, None)
             self._passed.pop(key, None)
         if event.what == "removed":
             self._ran.pop(key, None)
             self._buffered.pop(key, None)
         if event.what not in {"fired", "missed", "skipped", "buffered"}:
             return
-        self.count(f"slots {event.what}", more.get("slots", 1))
-        if slot_ms is None:
-            self._passed[key] = self._passed.get(key, 0) + more["slots"]
+        self.count(f"due times {event.what}", more.get("due_times", 1))
+        if due_at_ms is None:
+            self._passed[key] = self._passed.get(key, 0) + more["due_times"]
             return
-        if event.what == "fired" and self._buffered.get(key) == slot_ms:
+        if event.what == "fired" and self._buffered.get(key) == due_at_ms:
             del self._buffered[key]
             return  # It has waited for the previous run.
         if event.what == "buffered":
-            self._buffered[key] = slot_ms
+            self._buffered[key] = due_at_ms
         timing = TIMINGS[key]
-        if slot_ms % timing.every_ms or slot_ms > entry.machine.core.wall_ms:
-            self.complain("slots", f"{event} at {entry.index}, wall {entry.machine.core.wall_ms}")
+        if due_at_ms % timing.every_ms or due_at_ms > entry.machine.core.wall_ms:
+            self.complain(
+                "due times", f"{event} at {entry.index}, wall {entry.machine.core.wall_ms}"
+            )
         if event.what != "missed" and (
-            entry.machine.core.wall_ms - slot_ms > timing.catchup_ms + timing.jitter_ms
+            entry.machine.core.wall_ms - due_at_ms > timing.catchup_ms + timing.jitter_ms
         ):
-            self.complain("slots", f"{event} at {entry.index}, too late to be run")
-        last_ms, passed = self._slots.get(key), self._passed.pop(key, 0)
-        next_ms = slot_ms if last_ms is None else last_ms + (1 + passed) * timing.every_ms
-        # After the clock was set back, a schedule continues after the last slot that has run.
-        may_skip = last_ms is not None and last_ms < self._ran.get(key, 0) < slot_ms
-        if slot_ms < next_ms or (slot_ms > next_ms and not may_skip):
-            self.complain("slots", f"{event} at {entry.index} after {last_ms} and {passed} missed")
+            self.complain("due times", f"{event} at {entry.index}, too late to be run")
+        last_ms, passed = self._due_times.get(key), self._passed.pop(key, 0)
+        next_ms = due_at_ms if last_ms is None else last_ms + (1 + passed) * timing.every_ms
+        # After the clock was set back, a schedule continues after the last due time that has run.
+        may_skip = last_ms is not None and last_ms < self._ran.get(key, 0) < due_at_ms
+        if due_at_ms < next_ms or (due_at_ms > next_ms and not may_skip):
+            self.complain(
+                "due times", f"{event} at {entry.index} after {last_ms} and {passed} missed"
+            )
         if event.what != "missed":
-            self._ran[key] = slot_ms
-        self._slots[key] = slot_ms
+            self._ran[key] = due_at_ms
+        self._due_times[key] = due_at_ms
 
 
 def turn(client: Client, session: Session) -> Part:

@@ -194,7 +194,7 @@ class Jobs(WallTimePrimitive):
         shift_ms = store.order.shift_ms()
         if command.at_ms is not None:
             due_at_ms = command.at_ms
-            # A buffered slot is due even if the clock was set back since.
+            # A buffered run is due even if the clock was set back since.
             if due_at_ms > wall_ms and schedule is None:
                 at_ms = due_at_ms
                 delay_ms = store.delay_after_equal_dates(at_ms - wall_ms, at_ms)

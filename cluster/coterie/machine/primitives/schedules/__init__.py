@@ -1,1 +1,1 @@
-"""Schedules: `schedules.py` executes commands, `slots.py` has their times, `runs.py` their jobs."""
+"""Schedules: `schedules.py` executes commands, `due_times.py` has their timers, and `runs.py` their jobs."""

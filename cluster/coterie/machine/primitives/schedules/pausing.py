@@ -10,8 +10,8 @@ from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.primitive import Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring
+from coterie.machine.primitives.schedules.due_times import DueTimes
 from coterie.machine.primitives.schedules.records import Schedule
-from coterie.machine.primitives.schedules.slots import Slots
 
 PAUSING = "pausing"
 """Settling this kind, by the name of a principal, pauses its schedules."""
@@ -29,10 +29,12 @@ class Pausing:
         positions: by principal, the name of the schedule that is examined next.
     """
 
-    def __init__(self, core: Core, schedules: SortedDict[str, Schedule], slots: Slots) -> None:
+    def __init__(
+        self, core: Core, schedules: SortedDict[str, Schedule], due_times: DueTimes
+    ) -> None:
         self._core = core
         self._schedules = schedules
-        self._slots = slots
+        self._due_times = due_times
         self.positions: dict[str, str] = {}
         self.table = Table("pausing principals", _PositionRecord, self._dump, self._load)
         core.settlers[PAUSING] = self._continue
@@ -54,7 +56,7 @@ class Pausing:
             schedule = self._schedules[name]
             if schedule.principal == principal and not schedule.paused:
                 core.budget.spend(ACTION // 2)
-                self._slots.change(schedule, schedule.timing, paused=True)
+                self._due_times.change(schedule, schedule.timing, paused=True)
         del self.positions[principal]
 
     def _dump(self) -> WeightedRows:

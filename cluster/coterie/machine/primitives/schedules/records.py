@@ -8,7 +8,7 @@ from typing import ClassVar, Final
 from msgspec.structs import replace
 
 from coterie.api.failures import LastError
-from coterie.api.schedules import JobTemplate, LastRun, SlotRequest, Timing
+from coterie.api.schedules import DueTimeRequest, JobTemplate, LastRun, Timing
 from coterie.machine.kernel.primitive import Layout, Record
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
 
@@ -24,18 +24,18 @@ def template_bytes(job: JobTemplate) -> int:
 
 
 @dataclass(slots=True, eq=False)
-class Slot:
-    """The next slot of a schedule: a timer in wall time.
+class DueTime:
+    """The next due time of a schedule: a timer in wall time.
 
     Attributes:
-        due_ms: `slot_ms` with its jitter.
-        deadline_ms: `due_ms` while the timer is set.
+        run_at_ms: when its run starts: `due_at_ms` plus the jitter.
+        deadline_ms: `run_at_ms` while the timer is set.
         catchup_ms: its catch-up window, if the schedule has none.
     """
 
     schedule: Schedule
-    slot_ms: int
-    due_ms: int
+    due_at_ms: int
+    run_at_ms: int
     deadline_ms: int
     catchup_ms: int
 
@@ -46,17 +46,17 @@ class Schedule:
 
     Attributes:
         principal: the principal that has set its job last. The jobs count for this principal.
-        revision: unique number of the request for the next slot.
-        after_ms: the next slot is after this wall time.
-        seen_ms: wall time at which the next slot was requested or set.
-        ran_ms: the last slot that was run.
-        slot: None while it is requested, while paused, and after the last one.
-        is_over: there are no more slots.
-        buffered_ms: a slot that waits for the current run to end.
-        fired, skipped, missed: numbers of slots; a manual run counts as a slot.
-        missed_ms: the wall time at which it last missed a slot; 0 if that is not known.
+        revision: unique number of the request for the next due time.
+        after_ms: the next due time is after this wall time.
+        seen_ms: wall time at which the next due time was requested or set.
+        ran_ms: the last due time that was not missed.
+        due time: None while it is requested, while paused, and after the last one.
+        is_over: there are no more due times.
+        buffered_ms: the due time of a run that waits for the current run to end.
+        fired, skipped, missed: numbers of due times with this result; a manual run counts too.
+        missed_ms: the wall time at which it last missed a due time; 0 if that is not known.
         failures: failed attempts since the last success, pause or change of the timing.
-        has_failed: a job was given up or refused since the last slot, and none has succeeded afterwards.
+        has_failed: a job was given up or refused since the last due time, and none has succeeded afterwards.
         last_error: error of the last failed attempt, or the refusal of a job.
         last_run: the last attempt that has ended.
     """
@@ -72,7 +72,7 @@ class Schedule:
     after_ms: int = 0
     seen_ms: int = 0
     ran_ms: int = 0
-    slot: Slot | None = None
+    due_time: DueTime | None = None
     is_over: bool = False
     buffered_ms: int | None = None
     fired: int = 0
@@ -100,14 +100,14 @@ class Schedule:
         return replace(job, body=self.name.encode(), is_text=True) if job.body is None else job
 
     @property
-    def needs_slot(self) -> bool:
-        """Whether the next slot is requested from the leader."""
-        return not self.paused and self.slot is None and not self.is_over
+    def needs_due_time(self) -> bool:
+        """Whether the next due time is requested from the leader."""
+        return not self.paused and self.due_time is None and not self.is_over
 
     @property
-    def request(self) -> SlotRequest:
-        """The request for the next slot."""
-        return SlotRequest(self.name, self.revision, self.timing, self.after_ms, self.principal)
+    def request(self) -> DueTimeRequest:
+        """The request for the next due time."""
+        return DueTimeRequest(self.name, self.revision, self.timing, self.after_ms, self.principal)
 
     @property
     def is_failing(self) -> bool:
@@ -116,7 +116,7 @@ class Schedule:
 
 
 class ScheduleRecord(Record):
-    """`slot`: the `slot_ms`, `due_ms` and `catchup_ms` of the next slot."""
+    """`due_time`: the `due_at_ms`, `run_at_ms` and `catchup_ms` of the next due time."""
 
     name: str
     timing: Timing
@@ -127,7 +127,7 @@ class ScheduleRecord(Record):
     after_ms: int
     seen_ms: int
     ran_ms: int
-    slot: tuple[int, int, int] | None
+    due_time: tuple[int, int, int] | None
     is_over: bool
     buffered_ms: int | None
     fired: int

@@ -1,6 +1,6 @@
 """The runs of schedules. A run is a job, and is in progress until that job is done, given up or deleted.
 
-Two things can wait for the end of a run: a failed job that was retried by hand, and a buffered slot. They start in this
+Two things can wait for the end of a run: a failed job that was retried by hand, and a buffered run. They start in this
 order, one at a time.
 """
 
@@ -37,8 +37,8 @@ class Runs:
         """Return the jobs of a schedule that are in progress, oldest first."""
         return sorted(self._index.in_progress(name), key=lambda job: job.id)
 
-    def fire(self, schedule: Schedule, slot_ms: int) -> ScheduleRan:
-        """Start a run for a slot, subject to the overlap rule.
+    def fire(self, schedule: Schedule, due_at_ms: int) -> ScheduleRan:
+        """Start a run for a due time, subject to the overlap rule.
 
         This also ends the backoff of a run, which would otherwise stop the schedule long after an outage. After the
         death of a worker, the backoff stays: it keeps a job that kills its worker apart from its neighbours.
@@ -49,15 +49,15 @@ class Runs:
             if job.state == RETRYING and not job.counters.deaths:
                 self._jobs.store.end_delay(job)
         if len(jobs) < (RUNS_PER_SCHEDULE_MAX if overlap == ALLOW else 1):
-            return self._put(schedule, slot_ms)
+            return self._put(schedule, due_at_ms)
         if overlap == BUFFER and schedule.buffered_ms is None:
-            schedule.buffered_ms = slot_ms
-            self._emit("buffered", schedule, slot_ms)
+            schedule.buffered_ms = due_at_ms
+            self._emit("buffered", schedule, due_at_ms)
             return ScheduleRan(schedule.name, "buffered")
-        return self.skip(schedule, slot_ms)
+        return self.skip(schedule, due_at_ms)
 
     def run_now(self, schedule: Schedule) -> ScheduleRan:
-        """End the delay of the oldest delayed or retrying job of a schedule, or else fire a slot."""
+        """End the delay of the oldest delayed or retrying job of a schedule, or else start a run that is due now."""
         jobs = self.of(schedule.name)
         self._core.budget.spend(len(jobs) // 4)
         if (job := next((job for job in jobs if job.state in TIMED), None)) is None:
@@ -66,37 +66,37 @@ class Runs:
         return ScheduleRan(schedule.name, "started", job.id)
 
     def start_next(self, name: str) -> None:
-        """Start the retried job or the buffered slot that waits, unless a run is in progress."""
+        """Start the retried job or the buffered run that waits, unless another run is in progress."""
         store, schedule = self._jobs.store, self._schedules.get(name)
         if self._index.in_progress(name):
             return
         if (waiting := self._index.first_waiting(name)) is not None:
             store.end_delay(store.jobs[waiting])
         elif schedule is not None and schedule.buffered_ms is not None and not schedule.paused:
-            slot_ms, schedule.buffered_ms = schedule.buffered_ms, None
-            self._put(schedule, slot_ms)
+            due_at_ms, schedule.buffered_ms = schedule.buffered_ms, None
+            self._put(schedule, due_at_ms)
 
-    def _put(self, schedule: Schedule, slot_ms: int) -> ScheduleRan:
-        """Put the job of a slot. If it is refused, the run has failed, unless another job only has its key."""
+    def _put(self, schedule: Schedule, due_at_ms: int) -> ScheduleRan:
+        """Put the job of a due time. If it is refused, the run has failed, unless another job only has its key."""
         core, name = self._core, schedule.name
         core.budget.spend(15)
-        command = PutJob(**asdict(schedule.next_job), at_ms=slot_ms)
+        command = PutJob(**asdict(schedule.next_job), at_ms=due_at_ms)
         put = self._jobs.put_for(schedule.principal, command, name)
         if not isinstance(put, Refusal):
             schedule.fired += 1
             core.tallies.count(KIND, name, "fired")
-            self._emit("fired", schedule, slot_ms, ("job", put.job))
+            self._emit("fired", schedule, due_at_ms, ("job", put.job))
             return ScheduleRan(name, "started", put.job)
         if not isinstance(put, DuplicateKey):
             self._count_failure(schedule, LastError(put.code, "", None, core.wall_ms))
             schedule.has_failed = True
-        return self.skip(schedule, slot_ms, put.code)
+        return self.skip(schedule, due_at_ms, put.code)
 
-    def skip(self, schedule: Schedule, slot_ms: int, error: str | None = None) -> ScheduleRan:
-        """Count a slot that puts no job. `error` is the code with which its job was refused."""
+    def skip(self, schedule: Schedule, due_at_ms: int, error: str | None = None) -> ScheduleRan:
+        """Count a due time that puts no job. `error` is the code with which its job was refused."""
         schedule.skipped += 1
         self._core.tallies.count(KIND, schedule.name, "skipped")
-        self._emit("skipped", schedule, slot_ms, *([("error", error)] if error else []))
+        self._emit("skipped", schedule, due_at_ms, *([("error", error)] if error else []))
         return ScheduleRan(schedule.name, "skipped", reason=error or "overlap")
 
     def _count_failure(self, schedule: Schedule, error: LastError | None) -> None:
@@ -105,9 +105,9 @@ class Runs:
         with self._core.accounts.changing(schedule):
             schedule.last_error = error
 
-    def _emit(self, what: str, schedule: Schedule, slot_ms: int, *more: tuple[str, Any]) -> None:
+    def _emit(self, what: str, schedule: Schedule, due_at_ms: int, *more: tuple[str, Any]) -> None:
         self._core.events.append(
-            Event(what, KIND, schedule.name, more=(("slot_ms", slot_ms), *more))
+            Event(what, KIND, schedule.name, more=(("due_at_ms", due_at_ms), *more))
         )
 
     # The interface `jobs.scheduled.Schedules`.
@@ -127,7 +127,7 @@ class Runs:
             self._count_failure(schedule, job.counters.last_error)
 
     def given_up(self, name: str, job: Job) -> None:
-        """Mark a schedule as failed until its next slot."""
+        """Mark a schedule as failed until its next due time."""
         if (schedule := self._schedules.get(name)) is not None:
             schedule.has_failed = True
             error = [("error", job.error_type)] if job.error_type else []

@@ -1,7 +1,7 @@
 """Schedules: each one puts a job when it is due, and knows nothing about workers.
 
-`slots.py` decides when a schedule is due, and `runs.py` puts and follows its jobs. A job is put in the same step in
-which its slot fires, so a failover neither loses nor repeats it.
+`due_times.py` decides when a schedule is due, and `runs.py` puts and follows its jobs. The timer fires and the job is put
+in the same step, so a failover neither loses nor repeats it.
 
 Source: Oban's cron and River's periodic jobs.
 """
@@ -17,6 +17,8 @@ from coterie.api import limits
 from coterie.api.jobs import Retry
 from coterie.api.schedules import (
     DeleteSchedule,
+    DueTimeOutdated,
+    DueTimeSet,
     RunSchedule,
     ScheduleDeleted,
     ScheduleNotFound,
@@ -24,22 +26,21 @@ from coterie.api.schedules import (
     ScheduleSet,
     ScheduleSummary,
     ScheduleView,
+    SetDueTime,
     SetSchedule,
-    SetSlot,
-    SlotSet,
-    SlotVoid,
 )
 from coterie.api.schema.base import InvalidSetting, Refusal
 from coterie.machine.kernel.accounts import OBJECT_BYTES, own_bytes
 from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
-from coterie.machine.kernel.deadlines import SCHEDULE_SLOT
+from coterie.machine.kernel.deadlines import SCHEDULE_DUE
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import Table, WallTimePrimitive, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.primitives.jobs.jobs import Jobs
+from coterie.machine.primitives.schedules.due_times import DueTimes
 from coterie.machine.primitives.schedules.pausing import Pausing
 from coterie.machine.primitives.schedules.records import (
     KIND,
@@ -49,7 +50,6 @@ from coterie.machine.primitives.schedules.records import (
     template_bytes,
 )
 from coterie.machine.primitives.schedules.runs import Runs
-from coterie.machine.primitives.schedules.slots import Slots
 from coterie.machine.primitives.schedules.views import members_of
 from coterie.shares import EVERYBODY, ROOT
 
@@ -68,15 +68,15 @@ class Schedules(WallTimePrimitive):
         self.by_name: SortedDict[str, Schedule] = SortedDict()
         self.names = self.by_name
         self.runs = Runs(core, jobs, self.by_name)
-        self.slots = Slots(core, self.runs)
-        self.pausing = Pausing(core, self.by_name, self.slots)
+        self.due_times = DueTimes(core, self.runs)
+        self.pausing = Pausing(core, self.by_name, self.due_times)
         self.handlers = {
             SetSchedule: self.set,
             DeleteSchedule: self.delete,
             RunSchedule: self.run,
-            SetSlot: self.set_slot,
+            SetDueTime: self.set_due_time,
         }
-        self.timers = {SCHEDULE_SLOT: self.slots.due}
+        self.timers = {SCHEDULE_DUE: self.due_times.due}
         self.growths = {SetSchedule: self._growth}
         self.tables = (
             Table("schedules", ScheduleRecord, self._dump, self._load),
@@ -98,7 +98,7 @@ class Schedules(WallTimePrimitive):
             self.by_name[name] = schedule
             core.accounts.add(schedule)
             core.events.append(Event("created", KIND, name))
-            self.slots.start(schedule)
+            self.due_times.start(schedule)
             return ScheduleSet(name, "created", new.paused)
         is_changed = (new.timing, new.job) != (schedule.timing, schedule.job)
         if command.names_job:
@@ -107,7 +107,7 @@ class Schedules(WallTimePrimitive):
         if is_changed:
             core.events.append(Event("configured", KIND, name))
         if (new.timing, new.paused) != (schedule.timing, schedule.paused):
-            self.slots.change(schedule, new.timing, new.paused)
+            self.due_times.change(schedule, new.timing, new.paused)
             is_changed = True
         return ScheduleSet(name, "changed" if is_changed else "unchanged", new.paused)
 
@@ -116,21 +116,25 @@ class Schedules(WallTimePrimitive):
         core, name = self._core, command.name
         if (schedule := self.by_name.pop(name, None)) is None:
             return ScheduleNotFound(name)
-        self.slots.stop(schedule)
+        self.due_times.stop(schedule)
         core.accounts.remove(schedule)
         core.tallies.forget(KIND, name)
         core.events.append(Event("removed", KIND, name))
         return ScheduleDeleted(name)
 
     def run(self, command: RunSchedule, _: RequestId) -> ScheduleRan | Refusal:
-        """Start a run as if a slot were due now, even if the schedule is paused."""
+        """Start a run as if the schedule were due now, even if it is paused."""
         schedule = self.by_name.get(command.name)
         return ScheduleNotFound(command.name) if schedule is None else self.runs.run_now(schedule)
 
-    def set_slot(self, command: SetSlot, _: RequestId) -> SlotSet | Refusal:
-        """Set the next slot, as computed by the leader, unless it is outdated."""
+    def set_due_time(self, command: SetDueTime, _: RequestId) -> DueTimeSet | Refusal:
+        """Set the next due time, as computed by the leader, unless it is outdated."""
         schedule = self.by_name.get(command.name)
-        return SlotSet() if schedule and self.slots.set(schedule, command) else SlotVoid()
+        return (
+            DueTimeSet()
+            if schedule and self.due_times.set(schedule, command)
+            else DueTimeOutdated()
+        )
 
     def _refusal(
         self, command: SetSchedule, new: SetSchedule, schedule: Schedule | None
@@ -174,10 +178,10 @@ class Schedules(WallTimePrimitive):
         self.runs.start_next(name)
 
     def is_ahead_of(self, wall_ms: int) -> bool:
-        return self.slots.is_ahead_of(wall_ms)
+        return self.due_times.is_ahead_of(wall_ms)
 
     def process_wall_time(self) -> bool:
-        return self.slots.follow_clock()
+        return self.due_times.follow_clock()
 
     # Reading.
 
@@ -196,18 +200,22 @@ class Schedules(WallTimePrimitive):
 
     def _dump(self) -> WeightedRows:
         for schedule in self.by_name.values():
-            slot = schedule.slot
-            times = None if slot is None else [slot.slot_ms, slot.due_ms, slot.catchup_ms]
+            due_time = schedule.due_time
+            times = (
+                None
+                if due_time is None
+                else [due_time.due_at_ms, due_time.run_at_ms, due_time.catchup_ms]
+            )
             weight = 2 + weight_of(schedule.data_bytes + schedule.error_bytes)
-            yield weight, LAYOUT.dump(schedule, slot=times)
+            yield weight, LAYOUT.dump(schedule, due_time=times)
 
     def _load(self, records: Iterable[ScheduleRecord], _: Restoring) -> None:
         for record in records:
-            schedule = self.by_name[record.name] = LAYOUT.load(record, slot=None)
+            schedule = self.by_name[record.name] = LAYOUT.load(record, due_time=None)
             self._core.accounts.add(schedule)
-            if record.slot is not None:
-                self.slots.arm(schedule, *record.slot)
-            self.slots.register(schedule)
+            if record.due_time is not None:
+                self.due_times.arm(schedule, *record.due_time)
+            self.due_times.register(schedule)
 
 
 def settings_after(command: SetSchedule, schedule: Schedule | None) -> SetSchedule:

@@ -32,7 +32,7 @@ _BY_JOB: Final[dict[int, ScheduleState]] = {
 
 def members_of(schedule: Schedule, jobs: Sequence[Job], now_ms: int) -> dict[str, Any]:
     """Return the members of a `ScheduleSummary`, given the jobs that are in progress."""
-    timing, slot, error = schedule.timing, schedule.slot, schedule.last_error
+    timing, due_time, error = schedule.timing, schedule.due_time, schedule.last_error
     jobs = jobs[: limits.RUNS_PER_SCHEDULE_MAX]
     return {
         "name": schedule.name,
@@ -42,13 +42,13 @@ def members_of(schedule: Schedule, jobs: Sequence[Job], now_ms: int) -> dict[str
         "cron": timing.cron or None,
         "timezone": timing.timezone or None,
         "overlap": OVERLAP_RULES[timing.overlap],
-        "catchup_window_ms": timing.window_ms or (slot.catchup_ms if slot else 0),
+        "catchup_window_ms": timing.window_ms or (due_time.catchup_ms if due_time else 0),
         "jitter_ms": timing.jitter_ms,
         "paused": schedule.paused,
         "job": schedule.job,
-        "next_slot_ms": None if slot is None else slot.slot_ms,
-        "next_due_ms": None if slot is None else slot.due_ms,
-        "buffered_slot_ms": schedule.buffered_ms,
+        "next_due_at_ms": None if due_time is None else due_time.due_at_ms,
+        "next_run_at_ms": None if due_time is None else due_time.run_at_ms,
+        "buffered_due_at_ms": schedule.buffered_ms,
         "runs": [_view_of_run(job, now_ms) for job in jobs],
         "fired": schedule.fired,
         "skipped": schedule.skipped,

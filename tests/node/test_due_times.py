@@ -1,4 +1,4 @@
-"""Slots of schedules: the leader computes them, and the state machine starts each one once."""
+"""Due times of schedules: the leader computes them, and the state machine starts each one once."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from coterie.api.jobs import DeleteJob, Reserved, ReserveJobs
 from coterie.api.schedules import (
     ALLOW,
     SKIP,
+    DueTimeRequest,
     JobTemplate,
     ScheduleView,
+    SetDueTime,
     SetSchedule,
-    SetSlot,
-    SlotRequest,
     Timing,
 )
 from coterie.api.sessions import KeepAlive
@@ -51,27 +51,27 @@ def shown(nodes: Nodes, node: str, name: str = "t") -> ScheduleView:
     return view
 
 
-def slots(nodes: Nodes, node: str) -> list[int]:
+def due_times(nodes: Nodes, node: str) -> list[int]:
     """Return the existing runs in ms after the simulated start."""
     return [run.due_at_ms - WALL_MS for run in shown(nodes, node).runs]
 
 
 def do_next_job(nodes: Nodes) -> int:
-    """Wait for a job of the schedule, finish it at another node, and return its slot."""
+    """Wait for a job of the schedule, finish it at another node, and return its due time."""
     reserved = nodes.answer(nodes.submit("b", ReserveJobs(("cron",), wait_ms=5_000)), within=10)
     assert isinstance(reserved, Reserved)
-    (job,), (slot_ms,) = reserved.jobs, slots(nodes, "b")
+    (job,), (due_at_ms,) = reserved.jobs, due_times(nodes, "b")
     nodes.answer(nodes.submit("c", DeleteJob(job.job, job.token)))
-    return slot_ms
+    return due_at_ms
 
 
 def is_known(nodes: Nodes) -> bool:
-    """Return whether every node knows the next slot."""
-    return all(shown(nodes, node).next_slot_ms is not None for node in nodes.running)
+    """Return whether every node knows the next due time."""
+    return all(shown(nodes, node).next_due_at_ms is not None for node in nodes.running)
 
 
 @pytest.mark.parametrize("asked", ["a", "b"])
-def test_the_leader_answers_and_every_node_knows_the_slot(make: Make, asked: str) -> None:
+def test_the_leader_answers_and_every_node_knows_the_due_time(make: Make, asked: str) -> None:
     """The schedule may be created at any node."""
     nodes = make()
     nodes.elect("a")
@@ -81,20 +81,20 @@ def test_the_leader_answers_and_every_node_knows_the_slot(make: Make, asked: str
     assert shown(nodes, "a") == shown(nodes, "b") == shown(nodes, "c")
 
 
-def test_an_idle_cluster_fires_in_time_and_once_for_each_slot(make: Make) -> None:
+def test_an_idle_cluster_fires_in_time_and_once_for_each_due_time(make: Make) -> None:
     """The leader's timer is sufficient, without any request."""
     nodes = make()
     nodes.elect("a")
     put(nodes, "a", every(1_000, ALLOW))
-    nodes.until(lambda: len(slots(nodes, "b")) == 5, within=20)
-    found = slots(nodes, "b")
+    nodes.until(lambda: len(due_times(nodes, "b")) == 5, within=20)
+    found = due_times(nodes, "b")
     assert found == list(range(found[0], found[0] + 5_000, 1_000))
     now_ms = round((nodes.now() - 1000) * 1000)
     assert found[-1] <= now_ms < found[-1] + 1_000
 
 
-def test_a_worker_is_given_the_slot_and_the_next_one_comes(make: Make) -> None:
-    """The slot itself completes a parked request for a job."""
+def test_a_worker_is_given_the_due_time_and_the_next_one_comes(make: Make) -> None:
+    """The due time itself completes a parked request for a job."""
     nodes = make()
     nodes.elect("a")
     put(nodes, "a", every(1_000))
@@ -103,21 +103,21 @@ def test_a_worker_is_given_the_slot_and_the_next_one_comes(make: Make) -> None:
     assert shown(nodes, "c").fired == 3
 
 
-def test_the_next_leader_continues_and_no_slot_fires_twice(make: Make) -> None:
-    """Requests for slots that a former leader did not process are processed again."""
+def test_the_next_leader_continues_and_no_due_time_fires_twice(make: Make) -> None:
+    """Requests for due times that a former leader did not process are processed again."""
     nodes = make()
     nodes.elect("a")
     put(nodes, "b", every(500, ALLOW))
-    nodes.until(lambda: len(slots(nodes, "b")) >= 2, within=10)
+    nodes.until(lambda: len(due_times(nodes, "b")) >= 2, within=10)
     nodes.crash("a")
-    nodes.until(lambda: nodes.leader in {"b", "c"} and len(slots(nodes, "b")) >= 10, within=30)
-    found = slots(nodes, "b")
+    nodes.until(lambda: nodes.leader in {"b", "c"} and len(due_times(nodes, "b")) >= 10, within=30)
+    found = due_times(nodes, "b")
     assert found == list(range(found[0], found[0] + 500 * len(found), 500))
     assert shown(nodes, "b").missed == 0
 
 
-def test_slots_during_downtime_are_missed_in_one_step(make: Make) -> None:
-    """A cluster that was stopped runs the slots within the catch-up window, and counts the others."""
+def test_due_times_during_downtime_are_missed_in_one_step(make: Make) -> None:
+    """A cluster that was stopped runs the due times within the catch-up window, and counts the others."""
     nodes = make()
     nodes.elect("a")
     put(nodes, "a", every(1_000, ALLOW, catchup_ms=2_000))
@@ -128,16 +128,16 @@ def test_slots_during_downtime_are_missed_in_one_step(make: Make) -> None:
     for name in nodes.names:
         nodes.start(name)
     nodes.until(lambda: "t" in nodes["a"].machine.schedules.names)
-    nodes.until(lambda: len(slots(nodes, "a")) >= 3, within=30)
-    found = slots(nodes, "a")
+    nodes.until(lambda: len(due_times(nodes, "a")) >= 3, within=30)
+    found = due_times(nodes, "a")
     assert found == list(range(found[0], found[0] + 1_000 * len(found), 1_000))
     missed = shown(nodes, "a").missed
     assert missed >= 25
     assert found[0] % 1_000 == 0
 
 
-def test_a_paused_schedule_has_no_slot(make: Make) -> None:
-    """It has no slot until it is resumed."""
+def test_a_paused_schedule_has_no_due_time(make: Make) -> None:
+    """It has no due time until it is resumed."""
     nodes = make()
     leader = nodes.elect("a")
     put(nodes, "a", every(1_000))
@@ -148,21 +148,21 @@ def test_a_paused_schedule_has_no_slot(make: Make) -> None:
     assert leader.counters.entries_sealed == sealed
     assert shown(nodes, "a").fired == 0
     nodes.answer(nodes.submit("a", pause(False, "t")))
-    nodes.until(lambda: len(slots(nodes, "a")) == 1, within=10)
+    nodes.until(lambda: len(due_times(nodes, "a")) == 1, within=10)
 
 
 def test_a_schedule_that_this_node_cannot_read_stops_nothing_else(make: Make) -> None:
-    """The slot is requested once, and other schedules get their slots."""
+    """The due time is requested once, and other schedules get their due times."""
     nodes = make()
     nodes.elect("a")
     strange = Timing(0, 0, "* * * * *", "Mars/Olympus", SKIP, 60_000, 0)
     nodes.answer(nodes.submit("a", SetSchedule("s", strange, JOB)))
     put(nodes, "a", every(1_000))
-    nodes.until(lambda: len(slots(nodes, "a")) == 1, within=10)
-    assert shown(nodes, "a", "s").next_slot_ms is None
+    nodes.until(lambda: len(due_times(nodes, "a")) == 1, within=10)
+    assert shown(nodes, "a", "s").next_due_at_ms is None
 
 
-def test_a_slot_that_cannot_be_computed_is_not_tried_in_every_round(
+def test_a_due_time_that_cannot_be_computed_is_not_tried_in_every_round(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     nodes = make()
@@ -180,7 +180,7 @@ def test_many_schedules_at_once_are_all_answered(make: Make) -> None:
     nodes = make()
     nodes.elect("a")
     nodes.answer(nodes.submit("b", hourly(200)))
-    nodes.until(lambda: not len(nodes["c"].machine.schedules.slots), within=10)
+    nodes.until(lambda: not len(nodes["c"].machine.schedules.due_times), within=10)
     nodes.until(nodes.is_level)
     assert nodes["c"].machine.next_wall_ms() is not None
 
@@ -205,12 +205,12 @@ def test_a_leader_whose_clock_is_wrong_costs_nothing(make: Make, ahead_ms: int) 
     nodes = make()
     nodes.elect("a")
     put(nodes, "a", every(1_000, ALLOW))
-    nodes.until(lambda: len(slots(nodes, "b")) == 3, within=10)
+    nodes.until(lambda: len(due_times(nodes, "b")) == 3, within=10)
     nodes.wall_ahead_ms["a"] = ahead_ms
     nodes.run(3.0)
     nodes.wall_ahead_ms["a"] = 0
-    nodes.until(lambda: len(slots(nodes, "b")) == 10, within=10)
-    found = slots(nodes, "b")
+    nodes.until(lambda: len(due_times(nodes, "b")) == 10, within=10)
+    found = due_times(nodes, "b")
     assert found == list(range(found[0], found[0] + 10_000, 1_000))
 
 
@@ -242,15 +242,15 @@ def test_a_full_queue_stops_no_schedule(make: Make) -> None:
     session = nodes.session("a")
     nodes.answer(nodes.submit("a", hourly(60)))
     load = [nodes.submit("a", KeepAlive(session)) for _ in range(20)]
-    nodes.until(lambda: not nodes["a"].machine.schedules.slots, within=60)
+    nodes.until(lambda: not nodes["a"].machine.schedules.due_times, within=60)
     assert any(isinstance(ask.replies[0], RequestFailed) for ask in load)
-    assert all(shown(nodes, "a", f"t{at}").next_slot_ms is not None for at in range(60))
+    assert all(shown(nodes, "a", f"t{at}").next_due_at_ms is not None for at in range(60))
 
 
-def test_slots_that_take_long_to_work_out_do_not_hold_the_leader_up(
+def test_due_times_that_take_long_to_work_out_do_not_hold_the_leader_up(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """After a long pause, every cron has a thousand missed slots, which are processed in several
+    """After a long pause, every cron has a thousand missed due times, which are processed in several
     rounds.
     """
     nodes = make()
@@ -258,13 +258,13 @@ def test_slots_that_take_long_to_work_out_do_not_hold_the_leader_up(
     asked: Counter[int] = Counter()
     answer = schedules.answer
 
-    def answer_slowly(wanted: SlotRequest, wall_ms: int) -> SetSlot:
+    def answer_slowly(wanted: DueTimeRequest, wall_ms: int) -> SetDueTime:
         asked[leader.counters.rounds] += 1
         nodes.steps += 5  # 10 ms
         return answer(wanted, wall_ms)
 
     monkeypatch.setattr(schedules, "answer", answer_slowly)
     nodes.submit("a", hourly(40))
-    nodes.until(lambda: asked.total() == 40 and not len(nodes["c"].machine.schedules.slots))
+    nodes.until(lambda: asked.total() == 40 and not len(nodes["c"].machine.schedules.due_times))
     assert max(asked.values()) == 2
     assert nodes.leader == "a"
