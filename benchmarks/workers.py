@@ -69,7 +69,7 @@ class Load(NamedTuple):
 
     Attributes:
         work: "job" (a worker empties a queue), "put", or "lock" (an acquire and its release).
-        concurrency: slots of the worker, or requests in flight. Python and Go send one request at a time.
+        concurrency: handlers of the worker, or requests in flight. Python and Go send one request at a time.
         per_s: a measurement has this number of jobs or requests for each of its seconds, and a fifth
             more for the warm-up.
         sleep_ms: in the handler of each job; only in Node.js.

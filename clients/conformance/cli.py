@@ -53,11 +53,11 @@ async def run_all(
     runs: Sequence[tuple[Case, Sequence[str]]], jobs: int = JOBS
 ) -> dict[str, CaseFailed]:
     """Run each case with its driver, print the results, and return the failures by name."""
-    slots, starts = asyncio.Semaphore(jobs), asyncio.Semaphore(STARTS)
+    running, starts = asyncio.Semaphore(jobs), asyncio.Semaphore(STARTS)
     failed: dict[str, CaseFailed] = {}
 
     async def run_one(case: Case, command: Sequence[str]) -> None:
-        async with slots:
+        async with running:
             run, began = Run(case, command, clusters, starts), time.monotonic()
             try:
                 await run.run()

@@ -183,7 +183,7 @@ func TestAnErrorShortlyBeforeAStopIsNotCounted(t *testing.T) {
 			h := &handlers{Service: offlineClient(t).newService(nil), concurrency: 1, ended: newSignal()}
 			time.AfterFunc(time.Minute+stopAfter, func() {
 				if free := h.free(1); (free == 1) != (stopAfter == stopWait-1) {
-					t.Errorf("%d slots are free after %v", free, stopAfter)
+					t.Errorf("%d attempts may start after %v", free, stopAfter)
 				}
 				h.Shutdown(t.Context())
 			})

@@ -94,7 +94,7 @@ type doneJob struct {
 	timeout time.Duration // of its delete
 }
 
-// run sends the deletes of each moment, and in the same write a reserve for the free slots.
+// run sends the deletes of each moment, and in the same write a reserve for the free capacity.
 func (w *worker) run(ctx, accepting context.Context) {
 	defer w.goroutines.Wait()
 	reserved, isReserving := make(chan []api.Reservation), false
@@ -102,7 +102,7 @@ func (w *worker) run(ctx, accepting context.Context) {
 	for done := []doneJob(nil); ; {
 		done = w.collect(done)
 		running := int(w.running.Add(-int64(len(done))))
-		// Each slot may have one delete in progress.
+		// As many deletes as handlers may be in progress.
 		limit := min(w.free(running+max(int(w.deleting.Add(int64(len(done))))-w.concurrency, 0)), reserveMax)
 		if isReserving || accepting.Err() != nil {
 			limit = 0

@@ -100,7 +100,7 @@ _UNRECORDED: Final[Mapping[str, tuple[str, ...]]] = {
     "fifo.read": ("waiters",),
 }
 
-_SLOT: Final = re.compile(r"\{(\w+)\}")
+_PARAMETER: Final = re.compile(r"\{(\w+)\}")
 
 
 def request(
@@ -121,8 +121,8 @@ def request(
     """
     route = ROUTES[f]
     given = {**(fields or {}), "key": key}
-    path = "/v1/" + _SLOT.sub(lambda slot: quote(str(given[slot[1]]), safe=""), route.path)
-    used = {"key", *_SLOT.findall(route.path)}
+    path = "/v1/" + _PARAMETER.sub(lambda found: quote(str(given[found[1]]), safe=""), route.path)
+    used = {"key", *_PARAMETER.findall(route.path)}
     body = _in_api({name: value for name, value in given.items() if name not in used})
     if f == "fifo.make":
         body["name"] = key

@@ -40,7 +40,7 @@ variants:
         rival-gets-nothing:
           - {use: new-rival}
           - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: $wait}, expect: {tasks: []}}
-  # `function-runs` starts $service with one slot, $ttl_ms and $max_run_ms; its function has $held.
+  # `function-runs` starts $service with a concurrency of 1, $ttl_ms and $max_run_ms; its function has $held.
   # `work-is-replaced` takes that away by force, and offers new work.
   # `service-waits` starts one that has nothing to do until `work-arrives`.
   service:

@@ -197,7 +197,7 @@
     - {do: finish, token: $job.token, error: stopped}
     - {poll: GET /v1/jobs/$job.job, expect: {failures: {above: 0}}}
 
-- name: worker-reserves-for-free-slots
+- name: worker-reserves-for-free-capacity
   rule: J5
   steps:
     - {do: put, tube: $name, body: x}

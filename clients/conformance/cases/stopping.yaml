@@ -25,7 +25,7 @@
     - {do: finish, token: $job.token}
     - {event: started, expect: {body: new address}}
 
-- name: lost-function-keeps-its-slot
+- name: lost-function-still-uses-capacity
   rule: P1
   each: [attempt, pushes]
   steps:
@@ -36,7 +36,7 @@
     - {do: finish, token: $held.token, error: stopped}
     - {event: started}
 
-- name: late-task-takes-only-one-slot
+- name: late-task-counts-only-once
   rule: P1
   steps:
     - {do: put_task, pool: $name, task: first}
@@ -128,7 +128,7 @@
     - {do: stop, of: $service.id, grace_ms: 300000}
     - {use: rival-takes-over, failures: 0}
 
-- name: error-waits-without-a-slot
+- name: error-waits-without-using-capacity
   rule: P8
   each: [attempt]
   alone: true

@@ -135,16 +135,16 @@ def test_a_block_cannot_acquire_again(coterie: VirtualCluster, after_as: bool) -
 
 def test_the_release_of_lost_units_does_not_free_newer_ones(coterie: VirtualCluster) -> None:
     with coterie.client() as client, ThreadPoolExecutor(1) as worker:
-        slots = client.semaphore("s", limit=1)
-        lost = slots.acquire()
+        semaphore = client.semaphore("s", limit=1)
+        lost = semaphore.acquire()
         lose_sessions(coterie)
-        slots.acquire()
+        semaphore.acquire()
         with pytest.raises(RuntimeError, match="ambiguous"):
-            slots.release()
+            semaphore.release()
         for use in (lost.ensure_held, lost.release):
             with pytest.raises(LockLost):
                 worker.submit(use).result()
-        assert slots.check()
+        assert semaphore.check()
 
 
 def test_a_lock_can_be_acquired_again_after_its_session(coterie: VirtualCluster) -> None:
@@ -162,12 +162,12 @@ async def test_units_that_another_task_releases_are_not_those_of_a_block(
 ) -> None:
     """A producer acquires units, and its workers release them."""
     async with coterie.async_client() as client:
-        slots = client.semaphore("s", limit=3)
-        first, second = await slots.acquire(), await slots.acquire()
-        async with slots as own:
+        semaphore = client.semaphore("s", limit=3)
+        first, second = await semaphore.acquire(), await semaphore.acquire()
+        async with semaphore as own:
             await asyncio.gather(first.release(), second.release())
             assert await own.check()
-        assert (await slots.show()).holders == []
+        assert (await semaphore.show()).holders == []
 
 
 async def test_a_lock_is_acquired_again_through_another_task(coterie: VirtualCluster) -> None:

@@ -131,7 +131,7 @@ async def test_a_worker_holds_at_most_twice_its_concurrency(
     assert await job_count(client) == 10 - 2 * concurrency
 
 
-async def test_a_worker_reserves_no_job_without_a_free_slot(
+async def test_a_worker_reserves_no_job_without_free_capacity(
     served: ServedNode, client: AsyncClient
 ) -> None:
     """Another worker can start it earlier."""

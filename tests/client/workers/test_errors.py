@@ -17,7 +17,7 @@ NAMES = ["a", "b", "c"]
 
 
 class Failing:
-    """A service with one slot, whose function fails for three jobs or tasks.
+    """A service with a concurrency of 1, whose function fails for three jobs or tasks.
 
     Attributes:
         started: the arguments of the function.
@@ -68,7 +68,7 @@ async def failing(request: pytest.FixtureRequest, served: ServedNode) -> AsyncIt
 
 
 @pytest.mark.parametrize("event", ["stop", "close", "cancel", "cancel all"])
-async def test_errors_take_no_slot_while_they_wait_and_a_stop_excuses_them(
+async def test_errors_use_no_capacity_while_they_wait_and_a_stop_excuses_them(
     served: ServedNode,
     failing: Failing,
     monkeypatch: pytest.MonkeyPatch,

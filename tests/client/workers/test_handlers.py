@@ -161,7 +161,7 @@ async def test_tasks_that_fail_together_return_at_different_times(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_a_blocked_thread_keeps_its_slot_while_other_work_continues(
+async def test_a_blocked_thread_still_counts_while_other_work_continues(
     client: AsyncClient, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(supervisor, "BLOCKED_S", 3_600)
@@ -186,7 +186,7 @@ async def test_a_blocked_thread_keeps_its_slot_while_other_work_continues(
     assert {name_of(each) for each in started[1:]} == {"healthy"}
 
 
-async def test_a_function_keeps_its_slot_when_its_task_is_taken_away(client: AsyncClient) -> None:
+async def test_a_function_still_counts_when_its_task_is_taken_away(client: AsyncClient) -> None:
     may_end, started = threading.Event(), []
     await put(client, "runner", "a", "b")
     runner = service_of(client, "runner", lambda task: (started.append(task), may_end.wait()))

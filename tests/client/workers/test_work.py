@@ -960,7 +960,9 @@ async def test_an_exception_in_on_error_is_logged(
     assert (await tube.show()).retrying == 1
 
 
-async def test_a_worker_can_have_more_slots_than_one_reserve_has_jobs(client: AsyncClient) -> None:
+async def test_a_worker_can_have_more_handlers_than_one_reserve_has_jobs(
+    client: AsyncClient,
+) -> None:
     async def handle(job: object) -> None:
         worker.stop()
 

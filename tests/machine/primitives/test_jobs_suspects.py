@@ -248,14 +248,14 @@ def test_one_killer_does_not_stop_a_fleet(drive: Drive, fleet: Fleet, seed: int)
     left = [seen(drive, id) for id in drive.machine.jobs.store.jobs]
     assert [(job.body, job.state) for job in left] == [(b"killer", "failed")]
     assert left[0].attempts <= 8
-    # The jobs of a dead worker return, and can fill all slots for a moment.
+    # The jobs of a dead worker return, and can occupy all handlers for a moment.
     assert fleet.longest_wait_s <= max(4, fleet.length_s / 2)
 
 
 def crash_loop(drive: Drive, crashes_s: int, *, retries: bool = False) -> int:
     """Let all workers crash every 5 s for some time, and return the seconds until only failed jobs are left.
 
-    Two workers with 20 slots each share 1,000 jobs of two seconds, which takes 50 s without suspects.
+    Two workers with 20 handlers each share 1,000 jobs of two seconds, which takes 50 s without suspects.
     """
     for _ in range(10):
         drive.ask(*[put()] * 100)

@@ -40,7 +40,7 @@ export interface Job<Body = unknown> extends Held {
   readonly maxFailures: number;
 }
 
-/** Reserve jobs for the free slots, and call the handler with each. */
+/** Reserve jobs whenever there is free capacity, and call the handler with each. */
 export async function work<Body>(
   loop: ServiceLoop,
   tubes: string[],
@@ -51,7 +51,7 @@ export async function work<Body>(
   const running = new Set<Promise<void>>();
   /** The reservations of those whose handlers have succeeded. */
   const deleting = new Set<Reservation>();
-  /** The requests that end attempts. In an outage, they outlast their slots. */
+  /** The requests that end attempts. In an outage, they go on while new handlers run. */
   const ends = new Set<Promise<unknown>>();
   const deletes = new Deletes(connection);
   const { processName = "page" } = connection.platform;
@@ -60,7 +60,7 @@ export async function work<Body>(
   async function reserve(signal: Scope): Promise<void> {
     // Short jobs end first, so that their deletes share a log entry with this reserve.
     await deletes.endOfTurn();
-    // Each slot may have one delete in progress.
+    // As many deletes as handlers may be in progress.
     const busy = running.size - Math.min(deleting.size, attempts.free(0));
     const limit = Math.min(attempts.free(busy), RESERVE_MAX);
     if (limit === 0) return attempts.ended.sleep(Infinity, signal);

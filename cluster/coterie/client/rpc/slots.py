@@ -1,12 +1,15 @@
 """The client's own Idempotency-Keys, `~NAME:NUMBER:TIMEOUT`. This module has no I/O.
 
-The cluster keeps one outcome for each slot, and refuses lower numbers. So a client needs memory for its
-concurrent calls only, and does not push out the keys of users. After the timeout, the cluster needs only the
-number, and stores those of slots together whose names differ in their last two digits.
+NAME is a *slot*, which has one call in progress at a time, and NUMBER increases with each call. The cluster keeps
+only the latest outcome of each slot, and refuses lower numbers. So a client needs as much of the cluster's memory
+as it has concurrent calls, and does not push out the keys of users.
+
+After TIMEOUT, the cluster may drop the outcome, and keep only the number. To save memory, it then uses one record
+for all slots whose names differ only in their last two digits. That is why our names end in `.0`, `.1`, and so on.
 
 The cluster remembers a slot for half an hour, so all clients of a process share their slots. Otherwise, a web handler
-that opens a client for each request would fill the cluster's table. Clients with other tokens or clusters can share
-them too, because the numbers in a slot need only increase, and may have gaps.
+that opens a client for each request would fill the cluster's table. This also works for clients with different
+tokens or clusters: each cluster then sees gaps in the numbers of a slot, which are allowed.
 """
 
 from __future__ import annotations
@@ -39,10 +42,10 @@ class Slots:
         self._numbers = itertools.count(1)
 
     def take(self, request: Q, timeout_ms: int = SLOT_MS) -> Q:
-        """Return the request with the next key of a free slot, if it asks for one.
+        """Give a request the next key of a free slot. Return it unchanged unless its key is `SLOT`.
 
         Args:
-            timeout_ms: how long it may be repeated, without its wait.
+            timeout_ms: how long the request may be repeated. The time that it may wait in a queue is added.
         """
         if request.key != SLOT:
             return request
@@ -61,8 +64,9 @@ class Slots:
             self._free.append(name)
 
 
-# A child with the keys of its parent would get the parent's outcomes, and its writes would be lost. The id covers
-# servers that fork without Python's hooks, such as uWSGI. The hook covers a process that gets the id of an ancestor.
+# A forked child needs its own slots: with its parent's keys, it would get the parent's outcomes, and lose its writes.
+# The process id alone is not enough, because a process can get the id of an ancestor that has ended. The fork hook
+# alone is not enough either, because servers such as uWSGI fork without running it.
 _BY_PID: dict[int, Slots] = {}
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_BY_PID.clear)

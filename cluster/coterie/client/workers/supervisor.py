@@ -278,7 +278,7 @@ class Supervisor:
         self._update()
 
     def _warn_of(self, call: FunctionCall) -> None:
-        text = "%s: a function still runs %gs after its interruption, and keeps its slot: %s"
+        text = "%s: a function still runs %gs after its interruption, and counts against the concurrency: %s"
         LOG.warning(text, self._name, BLOCKED_S, call.hold.loss())
 
     def _fail_for(self, call: FunctionCall) -> None:
