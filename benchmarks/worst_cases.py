@@ -143,7 +143,7 @@ class State:
     def _run(self, note: str, batcher: Batcher) -> list[RequestOutcome]:
         answers = []
         while True:
-            entry = batcher.seal(self.now_ms, self.wall_ms, memory_pool=1 << 40).payload
+            entry = batcher.seal(self.now_ms, self.wall_ms, memory_quota=1 << 40).payload
             batcher.clear()
             answers += self._observe(note, self.machine, entry)
             if (self.machine.next_deadline_ms() or math.inf) == self.now_ms + 1:

@@ -1,4 +1,4 @@
-"""The rule for pools, and turns."""
+"""The rule for quotas, and turns."""
 
 from __future__ import annotations
 
@@ -7,43 +7,43 @@ from collections import Counter
 
 import pytest
 
-from coterie.shares import EVERYBODY, ROOT, FairPool, Turns, stranger
+from coterie.shares import EVERYBODY, ROOT, FairQuota, Turns, stranger
 
 
-def fill(pool: FairPool, owner: str) -> int:
-    while pool.take(owner):
+def fill(quota: FairQuota, owner: str) -> int:
+    while quota.take(owner):
         pass
-    return pool.used.get(owner, 0)
+    return quota.used.get(owner, 0)
 
 
 def test_an_owner_takes_as_much_as_remains_for_the_others() -> None:
-    pool = FairPool(1_600)
-    assert [fill(pool, name) for name in "abcd"] == [800, 400, 200, 100]
-    assert (pool.limit_of("e"), pool.limit_of("a"), pool.refused) == (50, 450, 4)
+    quota = FairQuota(1_600)
+    assert [fill(quota, name) for name in "abcd"] == [800, 400, 200, 100]
+    assert (quota.limit_of("e"), quota.limit_of("a"), quota.refused) == (50, 450, 4)
 
 
 def test_greedy_owners_end_with_equal_shares(rng: random.Random) -> None:
     """The first one has an advantage only until it gives something back."""
-    pool = FairPool(1_000)
-    fill(pool, "a")
+    quota = FairQuota(1_000)
+    fill(quota, "a")
     for _ in range(20_000):
-        if (owner := rng.choice("abcd")) in pool.used:
-            pool.add(owner, -1)
+        if (owner := rng.choice("abcd")) in quota.used:
+            quota.add(owner, -1)
         for owner in "abcd":
-            pool.take(owner)
-    assert all(195 <= used <= 205 for used in pool.used.values())
+            quota.take(owner)
+    assert all(195 <= used <= 205 for used in quota.used.values())
 
 
 def test_without_access_control_one_client_takes_everything() -> None:
-    assert fill(FairPool(100), EVERYBODY) == 100
+    assert fill(FairQuota(100), EVERYBODY) == 100
 
 
 def test_strangers_divide_a_small_allowance_by_address() -> None:
-    pool = FairPool(1_600)
-    assert [fill(pool, stranger(f"10.0.0.{number}")) for number in range(3)] == [50, 25, 12]
+    quota = FairQuota(1_600)
+    assert [fill(quota, stranger(f"10.0.0.{number}")) for number in range(3)] == [50, 25, 12]
     for number in range(3, 200):
-        fill(pool, stranger(f"10.0.0.{number}"))
-    assert (pool.total, fill(pool, "a")) == (100, 750)
+        fill(quota, stranger(f"10.0.0.{number}"))
+    assert (quota.total, fill(quota, "a")) == (100, 750)
 
 
 @pytest.mark.parametrize(
@@ -61,18 +61,18 @@ def test_a_network_of_ipv6_is_one_stranger(first: str, second: str, is_same: boo
 
 
 def test_root_gets_in_when_many_principals_have_taken_everything() -> None:
-    pool = FairPool(1_600)
+    quota = FairQuota(1_600)
     for number in range(100):
-        fill(pool, str(number))
-    assert (pool.total, pool.take("late"), fill(pool, ROOT)) == (1_600, False, 100)
+        fill(quota, str(number))
+    assert (quota.total, quota.take("late"), fill(quota, ROOT)) == (1_600, False, 100)
 
 
 def test_one_large_item_may_exceed_a_share() -> None:
-    pool = FairPool(100)
-    assert [pool.take("a", 70), pool.take("a", 1), pool.take("b", 15)] == [True, False, True]
-    pool.add("a", -70)
-    pool.add("b", -15)
-    assert (pool.total, pool.used) == (0, {})
+    quota = FairQuota(100)
+    assert [quota.take("a", 70), quota.take("a", 1), quota.take("b", 15)] == [True, False, True]
+    quota.add("a", -70)
+    quota.add("b", -15)
+    assert (quota.total, quota.used) == (0, {})
 
 
 def test_owners_get_the_same_time_whatever_their_items_cost() -> None:

@@ -1,6 +1,7 @@
 """Fair shares: one rule for everything that clients share, and turns for everything that they wait for.
 
-**An owner may take at most as much of a pool as remains for the others.** One owner gets half of it, and
+A *quota* is a limit that clients share, such as the connections of a node.
+**An owner may take at most as much of a quota as remains for the others.** One owner gets half of it, and
 n owners that all want more get 1/(n+1) each, so there is always room for one more.
 Source: Choudhury & Hahne, "Dynamic queue length thresholds for shared-memory packet switches" (1998).
 
@@ -9,7 +10,7 @@ An owner is one of these texts:
 - the name of a principal. `ROOT` also has a reserve beyond the limit.
 - `stranger(address)`, for a client without a valid token. All of them share a small allowance, which
   their addresses divide by the same rule.
-- `EVERYBODY`, if access control is off. It may take the whole pool.
+- `EVERYBODY`, if access control is off. It may take the whole quota.
 """
 
 from __future__ import annotations
@@ -54,11 +55,11 @@ def group_of(owner: str) -> str:
 
 
 def share(used: int, free: int) -> int:
-    """Return how much an owner may have of a pool, given its current use and the free amount."""
+    """Return how much an owner may have of a quota, given its current use and the free amount."""
     return (used + free) // 2
 
 
-class FairPool:
+class FairQuota:
     """How much each owner uses of something that is limited.
 
     Args:
@@ -106,7 +107,7 @@ class FairPool:
     def take(self, owner: str, amount: int = 1) -> bool:
         """Add to the use of an owner if it has room; return whether it has."""
         total = self.total + amount
-        # While half of the pool is free, only strangers can exceed their share. Most requests end here.
+        # While half of the quota is free, only strangers can exceed their share. Most requests end here.
         if total + total <= self.limit and STRANGERS not in owner:
             self.used[owner] = self.used.get(owner, 0) + amount
             self.total = total

@@ -65,7 +65,7 @@ async def test_each_kind_of_object_has_a_link(api: Api, page: Page) -> None:
 
 
 async def test_a_filling_memory_is_shown_with_its_largest_tube(api: Api, page: Page) -> None:
-    api.node.memory_pool = 1_600_000
+    api.node.memory_quota = 1_600_000
     api.node.carry_out(PutJob("archive", bytes(830_000)))
     await page.goto(f"http://{api.host}:{api.port}/")
     lines = page.get_by_role("list", name="Needs attention")

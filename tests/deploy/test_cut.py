@@ -307,7 +307,7 @@ async def test_the_script_disconnects_the_leader_of_a_cluster(
         await until(all_serve, "all three again")
         async with http.get(f"http://{apis[0]}/metrics") as answer:
             page = await answer.text()
-        assert 'coterie_shared_used{pool="memory-bytes"}' in page
+        assert 'coterie_shared_used{quota="memory-bytes"}' in page
         # These nodes use no TLS, and have no snapshot yet.
         assert unknown_metrics(page) == {
             "coterie_tls_certificate_expires_seconds",

@@ -84,14 +84,14 @@ async def test_incomplete_requests_have_a_common_limit(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Those that have been incomplete for the longest time are closed."""
-    monkeypatch.setattr(BUFFERS.pool, "limit", 5 * LARGE)
+    monkeypatch.setattr(BUFFERS.quota, "limit", 5 * LARGE)
     server = GoServer("test", _empty) if kind == "http" else TcpServer("test", _parse)
     async with _running(server) as address, contextlib.AsyncExitStack() as stack:
         readers = [await stack.enter_async_context(_dialled(address)) for _ in range(20)]
-        await until(lambda: server.connections <= 5 and BUFFERS.pool.total > 3 * LARGE)
+        await until(lambda: server.connections <= 5 and BUFFERS.quota.total > 3 * LARGE)
         assert await readers[0].read() == b"" if kind == "http" else True
         assert await _is_open(readers[-1])
-    assert BUFFERS.pool.total == 0
+    assert BUFFERS.quota.total == 0
 
 
 @pytest.mark.parametrize("end", [b"\r\n\r\n", b"\r\nContent-Length: 1\r\n\r\n"])
@@ -99,14 +99,14 @@ async def test_complete_heads_have_the_same_limit(
     end: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They stay in memory while the body is incomplete, and until the next request."""
-    monkeypatch.setattr(BUFFERS.pool, "limit", 5 * LARGE)
+    monkeypatch.setattr(BUFFERS.quota, "limit", 5 * LARGE)
     server, evicted = GoServer("test", _empty), BUFFERS.evicted
     async with _running(server) as address, contextlib.AsyncExitStack() as stack:
         for _ in range(20):
             await stack.enter_async_context(_dialled(address, end))
             await until(lambda: server.connections and not server._limits.silent)
         await until(lambda: BUFFERS.evicted - evicted >= 15)
-    assert BUFFERS.pool.total == 0
+    assert BUFFERS.quota.total == 0
 
 
 async def test_an_idle_connection_does_not_keep_its_last_response() -> None:

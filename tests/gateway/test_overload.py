@@ -138,17 +138,17 @@ async def test_a_read_that_waits_long_for_its_turn_is_served_and_shows_an_overlo
 async def test_the_queues_of_all_channels_have_limited_memory(make_api: MakeApi) -> None:
     """Beyond it, ordinary operations are refused. In their connections, they would block the renewals."""
     api = await make_api(clock=lambda: 0.0)
-    channel, pool = await ChannelClient.open(api), api.gateway._context.admission.queued
+    channel, quota = await ChannelClient.open(api), api.gateway._context.admission.queued
     session = await channel.session()
-    pool.limit = 200_000
+    quota.limit = 200_000
     with busy(api):
         await channel.send(*puts(100, 4_000))
         renewed = await channel.call("renewSession", {"id": f"{session}", "session": session})
         assert renewed.status == 200
-        assert pool.total < pool.limit
+        assert quota.total < quota.limit
     statuses = {id: (await channel.next(id))[0] for id in range(1, 101)}
     assert {*statuses.values()} == {201, 503}
-    assert (bodies(api), pool.total) == ([id for id in statuses if statuses[id] == 201], 0)
+    assert (bodies(api), quota.total) == ([id for id in statuses if statuses[id] == 201], 0)
 
 
 @pytest.mark.parametrize("is_stuck", [False, True])

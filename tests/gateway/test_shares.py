@@ -41,7 +41,7 @@ def limits_reached(api: Api) -> list[tuple[str, str]]:
 
 async def shares_of(caller: Caller, query: str = "") -> dict[tuple[str, str], tuple[int, int]]:
     shares = (await caller.call(f"GET /v1/usage{query}")).body["shares"]
-    return {(one["pool"], one["principal"]): (one["used"], one["limit"]) for one in shares}
+    return {(one["quota"], one["principal"]): (one["used"], one["limit"]) for one in shares}
 
 
 async def test_idle_workers_leave_room_for_the_waits_of_others(make_api: MakeApi) -> None:
@@ -60,7 +60,7 @@ async def test_idle_workers_leave_room_for_the_waits_of_others(make_api: MakeApi
     assert (await bob.call("GET /v1/usage?all=true")).status == 403
     assert (await shares_of(root, "?all=true"))["waits", "ann"] == (4, 4)
     metrics = (await root.call("GET /metrics")).body
-    assert 'coterie_principal_used{pool="waits",principal="ann"} 4.0' in metrics
+    assert 'coterie_principal_used{principal="ann",quota="waits"} 4.0' in metrics
     assert 'coterie_warning{object="ann",reason="limit_reached"} 1.0' in metrics
     assert limits_reached(api) == [("waiting requests of one principal", "ann")]
     await workers.socket.close()
@@ -128,7 +128,7 @@ async def test_unknown_tokens_wait_for_the_log_only_within_the_allowance(
     await channel.send(*items)
     assert [(await channel.next(id))[0] for id in range(1, 5)] == [401, 401, 429, 429]
     assert limits_reached(api) == []
-    assert not any(pool == "requests" for pool, _ in await shares_of(root, "?all=true"))
+    assert not any(quota == "requests" for quota, _ in await shares_of(root, "?all=true"))
 
 
 async def test_a_rate_does_not_keep_a_grant_from_its_waiter(make_api: MakeApi) -> None:
@@ -219,4 +219,4 @@ async def test_writes_count_until_they_are_applied(solo: Callable[[], SoloNode])
     node.submit(large, ignore_reply, principal="bob")
     assert node.in_progress == 15 + 2
     alone.advance(5_000)
-    assert [node.pools()[name].used for name in ("writes", "urgent-writes")] == [{}, {}]
+    assert [node.quotas()[name].used for name in ("writes", "urgent-writes")] == [{}, {}]

@@ -121,10 +121,10 @@ class Arena:
     async def _is_idle(self) -> bool:
         for name in NAMES:
             shares = (await self.must(None, "GET /v1/usage?all=true", node=name))["shares"]
-            used = {(one["pool"], one["principal"], one["used"]) for one in shares}
+            used = {(one["quota"], one["principal"], one["used"]) for one in shares}
             # Stored objects remain, and this request is in progress.
             used -= {("connections", "root", 1), ("keepalives", "root", 1)}
-            if any(pool != "memory-bytes" for pool, _, _ in used):
+            if any(quota != "memory-bytes" for quota, _, _ in used):
                 return False
         return True
 

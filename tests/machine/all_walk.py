@@ -81,7 +81,7 @@ class AllWalk:
         self.boot = 1
         self.seq = 0
         self.drawn = 1
-        self.memory_pool = 0
+        self.memory_quota = 0
         self.sessions: list[str] = []
         self.numbered: list[Acquire] = []
         self.keyed: list[LogRequest] = []
@@ -125,7 +125,7 @@ class AllWalk:
         """Return an entry with these requests."""
         ack = max(1, min([self.seq - 30, *self.parked])) if self.seq > 30 else 1
         groups = (Group(Origin("n1", self.boot), ack, tuple(requests)),) if requests else ()
-        return LogEntry(self.now_ms, self.wall_ms, groups, self.memory_pool)
+        return LogEntry(self.now_ms, self.wall_ms, groups, self.memory_quota)
 
     def request(self, machine: Machine, command: Command | None = None) -> LogRequest:
         """Return a new request, which is sometimes a retry with the same key."""

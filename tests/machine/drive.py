@@ -22,7 +22,7 @@ class Drive:
     Attributes:
         outcomes: those of the last entry, in order, as (node, seq, outcome).
         wall_ms: wall clock of the leader.
-        principal, memory_pool: of the next requests and entries.
+        principal, memory_quota: of the next requests and entries.
     """
 
     def __init__(self, machine: Machine | None = None) -> None:
@@ -31,12 +31,12 @@ class Drive:
         self.outcomes: list[tuple[str, int, Outcome]] = []
         self.wall_ms = 0
         self.principal = ""
-        self.memory_pool = 0
+        self.memory_quota = 0
 
     def entry(self, now_ms: int, *groups: Group) -> list[Outcome]:
         """Apply an entry."""
         answers = self.machine.apply(
-            self.machine.index + 1, LogEntry(now_ms, self.wall_ms, groups, self.memory_pool)
+            self.machine.index + 1, LogEntry(now_ms, self.wall_ms, groups, self.memory_quota)
         )
         self.outcomes = [(a.request.node, a.request.seq, a.outcome) for a in answers]
         return [answer.outcome for answer in answers]

@@ -14,7 +14,7 @@ from coterie.machine.machine import Machine
 NOT_REPLICATED = {
     # Of the current entry.
     "Core": {"level", "decisions", "answers", "events", "tallies"},
-    "Accounts": {"pool"},
+    "Accounts": {"quota"},
     "Budget": {"left", "_given"},
     # Of this node.
     "Machine": {"history", "_key_min_age_ms"},
@@ -23,7 +23,7 @@ NOT_REPLICATED = {
     "Access": {"revision"},
     # A cache.
     "Amounts": {"_heap"},
-    "JobTable": {"_last_read", "_pool", "_room"},
+    "JobTable": {"_last_read", "_quota", "_room"},
 }
 """Attributes that may differ after a snapshot, by class. All others are compared."""
 

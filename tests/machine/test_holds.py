@@ -209,7 +209,7 @@ def test_a_revoked_session_loses_its_waits_and_acquires_nothing(
 
 def test_a_full_memory_refuses_neither_repeats_nor_releases(case: Case) -> None:
     grant = case.acquire(case.a, 1)
-    case.drive.memory_pool = 1
+    case.drive.memory_quota = 1
     assert isinstance(case.acquire(case.a, 2), MemoryUsed)
     assert case.acquire(case.a, 1) == grant
     case.release(case.a, 1)

@@ -130,7 +130,7 @@ def test_new_connections_have_a_second_to_send_a_token() -> None:
     assert [one.is_closed for one in burst] == [False] * 30 + [True] * 6 + [False] * 4
 
 
-def test_connections_without_a_token_stay_while_half_of_the_pool_is_free() -> None:
+def test_connections_without_a_token_stay_while_half_of_the_quota_is_free() -> None:
     now = [0.0]
     connections = Limits(limit=64, head_timeout_s=5.0, clock=lambda: now[0], has_principals=True)
     pooled = [connect(connections, A) for _ in range(32)]
@@ -146,7 +146,7 @@ def test_a_principal_has_a_share_of_the_connections() -> None:
     assert [connections.identify(late, name) for name in ("ann", "bob")] == [False, True]
     for connection in (*own, late):
         connections.closed(connection)
-    assert connections.pool.used == connections.strangers.used == {}
+    assert connections.quota.used == connections.strangers.used == {}
 
 
 def test_slow_clients_lose_only_their_own_connections() -> None:
@@ -158,4 +158,4 @@ def test_slow_clients_lose_only_their_own_connections() -> None:
         for connection, owner in zip(flood, owners, strict=True):
             buffers.update(connection, 100, owner)
         assert (ann.is_closed, flood[0].is_closed, flood[-1].is_closed) == (False, True, False)
-        assert buffers.pool.total <= 1_000
+        assert buffers.quota.total <= 1_000

@@ -131,7 +131,7 @@ async def test_waiting_for_a_turn_does_not_count_as_silence(server: Server) -> N
     await until(lambda: all(client.has_response() for client in waiting))
     server.now += SILENT_S
     server.limits.sweep()
-    assert len(server.limits) == server.limits.pool.limit // 2
+    assert len(server.limits) == server.limits.quota.limit // 2
 
 
 async def test_tiny_records_take_turns(server: Server) -> None:
@@ -181,11 +181,11 @@ async def test_incomplete_handshake_messages_are_limited(server: Server) -> None
     first, last = await server.connect(), await server.connect()
     for client in (first, last):
         client.sock.sendall(b"\x16\x03\x01\x00\x08" + b"\x01\x02\x00\x00" + bytes(4))
-        await until(lambda: server.limits.received.pool.total > 0)
+        await until(lambda: server.limits.received.quota.total > 0)
     await until(first.transport.is_closing)
     assert not last.transport.is_closing()
     last.sock.sendall((b"\x16\x03\x01\x04\x00" + bytes(1024)) * (OVERHEAD_BYTES_MAX // 1024))
-    await until(lambda: not server.limits.received.pool.total)
+    await until(lambda: not server.limits.received.quota.total)
 
 
 @pytest.mark.parametrize(("in_order_max", "overtakes"), [(5, True), (20, False)])

@@ -112,7 +112,7 @@ def test_a_principal_gets_its_memory_limit_however_fast_it_sends(make: Make) -> 
     nodes.run(2.0)
     for command in SetRole("r", (), memory_limit=1_280_000), SetToken("t", "0" * 64, "ann", ("r",)):
         nodes.answer(nodes.submit("b", command))
-    assert nodes["b"].pools()["memory-bytes"].limit_of("ann") == 1_280_000
+    assert nodes["b"].quotas()["memory-bytes"].limit_of("ann") == 1_280_000
     put, asks = PutJob("t", b"x" * 100_000), [Ask("b") for _ in range(20)]
     for ask in asks:
         nodes["b"].submit(put, ask.take, principal="ann")
@@ -126,7 +126,7 @@ def test_a_principal_gets_its_memory_limit_however_fast_it_sends(make: Make) -> 
     nodes.answer(ask)
 
 
-@pytest.mark.parametrize("used", [0.1, 0.95], ids=["pool", "node"])
+@pytest.mark.parametrize("used", [0.1, 0.95], ids=["quota", "node"])
 def test_a_repeat_gets_its_first_response_although_the_memory_is_full(
     make: Make, used: float
 ) -> None:
@@ -171,7 +171,7 @@ def test_memory_that_the_allocator_keeps_refuses_nothing(make: Make, principal: 
     nodes.run(2.0)
     nodes["c"].submit(PUT, (ask := Ask("c")).take, principal=principal)
     nodes.answer(ask)
-    assert nodes["c"].pools()["memory-bytes"].limit // MB == 476
+    assert nodes["c"].quotas()["memory-bytes"].limit // MB == 476
 
 
 def test_a_full_cluster_names_its_tubes_and_a_purge_helps_at_once(make: Make) -> None:
@@ -193,7 +193,7 @@ def test_a_full_cluster_names_its_tubes_and_a_purge_helps_at_once(make: Make) ->
     nodes.answer(nodes.submit("b", large))
 
 
-def test_the_smallest_voter_limits_the_pool_and_is_named(make: Make) -> None:
+def test_the_smallest_voter_limits_the_quota_and_is_named(make: Make) -> None:
     nodes = make(memory_max=1_024 * MB)
     nodes.elect()
     for _ in range(3):

@@ -21,7 +21,7 @@ from coterie.gateway.routes.cluster import cluster_view
 from coterie.machine.machine import Machine
 from coterie.node.capacity import MEMORY_MIN
 from coterie.node.refusals import CODES, KEPT_S, RecentRefusals
-from coterie.shares import EVERYBODY, FairPool, stranger
+from coterie.shares import EVERYBODY, FairQuota, stranger
 from tests.node.nodes import Make, Nodes
 
 PUT = PutJob("mail", b"x")
@@ -110,13 +110,13 @@ def test_a_refusal_before_the_log_is_reported(make: Make) -> None:
 
 
 def test_strangers_do_not_count_and_objects_cannot_hide_the_cluster() -> None:
-    refusals, pool = RecentRefusals("n1", Machine, lambda: 0.0), FairPool(4)
-    refusals.add_pool(pool, stranger("10.0.0.1"), "connections")
+    refusals, quota = RecentRefusals("n1", Machine, lambda: 0.0), FairQuota(4)
+    refusals.add_quota(quota, stranger("10.0.0.1"), "connections")
     refusals.add_error(errors.RateLimited(""), PUT, "ann")
     refusals.add_error(errors.Overloaded(""), PUT, "ann")
     assert refusals.reached() == ()
     for owner in EVERYBODY, *map(str, range(100)):
-        refusals.add_pool(pool, owner, "connections")
+        refusals.add_quota(quota, owner, "connections")
     refusals.add_error(errors.DiskFull(""), PUT, "ann")
     kinds = [one.kind for one in refusals.reached()]
     assert kinds == ["cluster", "node", *["principal"] * (LIMITS_REACHED_MAX - 2)]

@@ -34,7 +34,7 @@ class RandomLog:
         self._rng, self._machine = rng, machine
         self._commands = RandomCommands(rng, machine, focus)
         self._principals = rng.choice([[""], ["p", "q"], ["", "p", "q"]])
-        self._memory_pool = rng.choice([0, 0, 60_000, 10**9])
+        self._memory_quota = rng.choice([0, 0, 60_000, 10**9])
         self._time_passes = rng.choice([0.05, 0.2, 0.6])
         # Outcomes with a key stay in the state, and so get into snapshots.
         self._has_key = rng.choice([0.1, 0.5, 0.9])
@@ -70,7 +70,9 @@ class RandomLog:
         if (core.backlog or core.releases or core.blocked) and rng.random() < 0.9:
             ack = 0  # Otherwise, the node has given these requests up.
         group = batch.EncodedGroup(Origin("n1", self._boot), ack, encoded, index)
-        payload = batch.encode(self._now_ms, self._wall_ms, [group], memory_pool=self._memory_pool)
+        payload = batch.encode(
+            self._now_ms, self._wall_ms, [group], memory_quota=self._memory_quota
+        )
         self.payloads.append(payload)
         entry = batch.decode(payload)
         for sent, read in zip(requests, entry.groups[0].requests, strict=True):

@@ -167,7 +167,7 @@ def _encode(entry: LogEntry, level: int) -> bytes:
         entry.now_ms,
         entry.wall_ms,
         groups,
-        memory_pool=entry.memory_pool,
+        memory_quota=entry.memory_quota,
         key_min_age_ms=entry.key_min_age_ms,
     )
 
@@ -220,7 +220,7 @@ def _many_jobs() -> Log:
 def _walk() -> Log:
     """Return a log of all primitives, which begins with an upgrade to the level."""
     machine, walk = Machine(level=levels.LEAST), AllWalk(random.Random(levels.LEVEL))
-    walk.memory_pool = 200_000
+    walk.memory_quota = 200_000
     upgrade = LogRequest(1, RaiseLevel(levels.LEVEL, ""))
     entry = LogEntry(0, 0, (Group(Origin("n1", 0), 1, (upgrade,)),))
     with _recording("a walk of all primitives") as logs:

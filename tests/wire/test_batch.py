@@ -154,8 +154,8 @@ def test_raises_nothing_but_wire_errors_for_damaged_batches(
         pass
 
 
-def test_an_entry_has_principals_and_the_memory_pool() -> None:
+def test_an_entry_has_principals_and_the_memory_quota() -> None:
     plain = ForwardedRequest(1, commands.encode(KeepAlive("1-a")))
     groups = [EncodedGroup(Origin("n1", 3), 1, [replace(plain, principal="ann")])]
-    entry = batch.decode(batch.encode(1, 2, groups, memory_pool=7))
-    assert (entry.groups[0].requests[0].principal, entry.memory_pool) == ("ann", 7)
+    entry = batch.decode(batch.encode(1, 2, groups, memory_quota=7))
+    assert (entry.groups[0].requests[0].principal, entry.memory_quota) == ("ann", 7)

@@ -272,12 +272,12 @@ class PrincipalView(msgspec.Struct, frozen=True):
 
 
 class ShareView(msgspec.Struct, frozen=True):
-    """How much of a pool a principal uses. `limit` changes with the use of the others.
+    """How much of a quota a principal uses. `limit` changes with the use of the others.
 
     For clients without a valid token, `principal` is empty, and `address` is set.
     """
 
-    pool: str
+    quota: str
     principal: str
     address: str | None
     used: int
@@ -285,7 +285,7 @@ class ShareView(msgspec.Struct, frozen=True):
 
 
 class UsageView(msgspec.Struct, frozen=True):
-    """The shares at one node; only the pool `memory-bytes` is the same at all nodes.
+    """The shares at one node; only the quota `memory-bytes` is the same at all nodes.
 
     `rate`: requests per second that the client may send to each node, or null.
     """
@@ -301,7 +301,7 @@ _ALL: Final = Query(
     parse_switch,
     False,
     {"type": "boolean", "default": False},
-    f'the {SHARES_SHOWN_MAX} largest users of each pool instead of your own shares; needs "read cluster"',
+    f'the {SHARES_SHOWN_MAX} largest users of each quota instead of your own shares; needs "read cluster"',
 )
 REVOKE_SESSIONS = Query(
     "revoke_sessions",

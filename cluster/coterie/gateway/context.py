@@ -145,7 +145,7 @@ class Context:
             Problem: the owner has its share of the connections already.
         """
         if owner != connection.owner and not connection.identify(owner):
-            raise refusal(self.node, self.connections.pool, owner, "connections")
+            raise refusal(self.node, self.connections.quota, owner, "connections")
 
     def check_sender(self, head: RequestHead, *, reads_are_safe: bool = True) -> None:
         """Check that a request is from no other web site, and for no other cluster.

@@ -11,7 +11,7 @@ from typing import Final
 
 from coterie.gateway.replies import Problem, Response
 from coterie.node.api import NodeApi
-from coterie.shares import EVERYBODY, FairPool, is_stranger
+from coterie.shares import EVERYBODY, FairQuota, is_stranger
 
 
 def overloaded(detail: str) -> tuple[Response, Response]:
@@ -26,19 +26,19 @@ TOO_LATE: Final = overloaded(
 )
 
 
-def refusal(node: NodeApi, pool: FairPool, owner: str, what: str) -> Problem:
-    """Return the response to an owner that has no room in a pool, and count it for the warnings.
+def refusal(node: NodeApi, quota: FairQuota, owner: str, what: str) -> Problem:
+    """Return the response to an owner that has no room in a quota, and count it for the warnings.
 
     Args:
-        what: the contents of the pool, such as "waiting requests".
+        what: the contents of the quota, such as "waiting requests".
     """
-    node.refusals.add_pool(pool, owner, what)
+    node.refusals.add_quota(quota, owner, what)
     hint = "try again in a moment, or another node"
     if owner == EVERYBODY:
-        return Problem("overloaded", f"this node has {pool.limit} {what}; {hint}")
+        return Problem("overloaded", f"this node has {quota.limit} {what}; {hint}")
     if is_stranger(owner):
         return Problem("share_exceeded", f"too many {what} without a valid token; {hint}")
-    used = pool.used.get(owner, 0)
+    used = quota.used.get(owner, 0)
     return Problem(
         "share_exceeded",
         f'"{owner}" has {used} {what} at this node, as many as remain for all others; {hint}',
@@ -64,9 +64,9 @@ class RequestLimits:
     __slots__ = ("_ahead", "bytes", "lanes", "queued", "rate_limited", "refused")
 
     def __init__(self, *, requests_max: int, keepalives_max: int, waits_max: int, bytes_max: int):
-        self.lanes = (FairPool(requests_max), FairPool(waits_max), FairPool(keepalives_max))
-        self.bytes = FairPool(bytes_max)
-        self.queued = FairPool(bytes_max // 2)
+        self.lanes = (FairQuota(requests_max), FairQuota(waits_max), FairQuota(keepalives_max))
+        self.bytes = FairQuota(bytes_max)
+        self.queued = FairQuota(bytes_max // 2)
         self.refused = self.rate_limited = 0
         # By principal: the requests that its rate has not covered yet, and the time of that number.
         self._ahead: dict[str, tuple[float, float]] = {}
@@ -74,7 +74,7 @@ class RequestLimits:
     @property
     def all_refused(self) -> int:
         """The number of requests that any of these limits has refused, except the rates."""
-        return self.refused + sum(pool.refused for pool in (*self.lanes, self.bytes))
+        return self.refused + sum(quota.refused for quota in (*self.lanes, self.bytes))
 
     def count_rate(self, principal: str, rate: int, requests: int, now: float) -> None:
         """Count requests of a principal that may send `rate` per second, also at once (a leaky bucket).

@@ -41,7 +41,7 @@ from coterie.net.limits import (
 from coterie.net.senders import Networks
 from coterie.node.api import NodeApi
 from coterie.node.confirmations import Confirmations
-from coterie.shares import FairPool
+from coterie.shares import FairQuota
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import Metrics
 from coterie.version import __version__
@@ -73,7 +73,7 @@ _CONNECTION_BYTES = 20 * 1024
 _TLS_CONNECTION_BYTES = 80 * 1024
 _REQUEST_BYTES = 4 * 1024
 
-_POOL_BYTES_MAX = 256 * 1024 * 1024
+_QUOTA_BYTES_MAX = 256 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -222,12 +222,12 @@ class Gateway:
                 requests_max=settings.fitted(settings.requests_max, _REQUEST_BYTES, 16),
                 keepalives_max=settings.fitted(settings.keepalives_max, _REQUEST_BYTES, 16),
                 waits_max=settings.fitted(settings.waits_max, _REQUEST_BYTES, 8),
-                bytes_max=settings.fitted(_POOL_BYTES_MAX, 1, 16),
+                bytes_max=settings.fitted(_QUOTA_BYTES_MAX, 1, 16),
             ),
             connections=limits,
             usage=Usage(
                 self._node.status().node,
-                lambda: _pools(context),
+                lambda: _quotas(context),
                 is_shared=settings.principals.is_on,
             ),
             trends=self._trends,
@@ -307,20 +307,20 @@ class Gateway:
         return [*self._routes, *others, *dashboard.ROUTES]
 
 
-def _pools(context: Context) -> dict[str, FairPool]:
+def _quotas(context: Context) -> dict[str, FairQuota]:
     """Return everything that the clients of a node share, by the names in `GET /v1/usage`."""
     connections, lanes = context.connections, context.admission.lanes
     return {
-        "connections": connections.pool,
+        "connections": connections.quota,
         ANONYMOUS: connections.strangers,
         "requests": lanes[Lane.ORDINARY],
         "keepalives": lanes[Lane.KEEPALIVE],
         "waits": lanes[Lane.WAIT],
-        "watches": context.hub.pool,
-        "incomplete-bytes": connections.received.pool,
+        "watches": context.hub.quota,
+        "incomplete-bytes": connections.received.quota,
         "request-bytes": context.admission.bytes,
-        "unsent-bytes": connections.unsent.pool,
-        **context.node.pools(),
+        "unsent-bytes": connections.unsent.quota,
+        **context.node.quotas(),
     }
 
 
@@ -341,8 +341,8 @@ def _connection_limits(
         idle_timeout_s=settings.idle_timeout_ms / 1000,
         clock=clock,
         has_principals=is_on,
-        received=Buffers(settings.fitted(_POOL_BYTES_MAX, 1, 8)),
-        unsent=Buffers(settings.fitted(_POOL_BYTES_MAX, 1, 16)),
+        received=Buffers(settings.fitted(_QUOTA_BYTES_MAX, 1, 8)),
+        unsent=Buffers(settings.fitted(_QUOTA_BYTES_MAX, 1, 16)),
     )
 
 

@@ -123,16 +123,16 @@ class HttpHandler:
     async def _catch_up(self, stranger: str) -> Problem | None:
         """Wait until this node has applied all earlier writes; one may have created a token."""
         context = self._context
-        pool = context.admission.lanes[Lane.ORDINARY]
-        if not pool.take(stranger):
-            return refusal(context.node, pool, stranger, Lane.ORDINARY.contents)
+        quota = context.admission.lanes[Lane.ORDINARY]
+        if not quota.take(stranger):
+            return refusal(context.node, quota, stranger, Lane.ORDINARY.contents)
         try:
             read = partial(context.node.read, timeout_ms=context.request_timeout_ms)
             await wait_for_reply(read, context.loop)
         except Problem as problem:
             return problem.with_traceback(None)
         finally:
-            pool.add(stranger, -1)
+            quota.add(stranger, -1)
         return None
 
     def refuse(self, error: HttpError) -> web.Response:

@@ -30,7 +30,7 @@ from coterie.net.senders import Networks, address_text, client_address
 from coterie.net.time_share import TimeShare
 from coterie.net.tls import call_at_expiry, lacks_certificate, names_in
 from coterie.net.tls_transport import TlsTransport
-from coterie.shares import EVERYBODY, FairPool
+from coterie.shares import EVERYBODY, FairQuota
 
 SERVER: Final = "Coterie"
 """The header field Server. By default, aiohttp would send its version."""
@@ -191,7 +191,7 @@ class HttpServer:
         self.parsing = TimeShare(
             asyncio.get_running_loop(), monotonic, _PARSING_S, step_s_min=_STEP_S
         )
-        self._starts: FairPool | None = None
+        self._starts: FairQuota | None = None
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -225,7 +225,7 @@ class HttpServer:
     def may_start(self, owner: str) -> bool:
         """Return whether a request may start without a turn, and count it."""
         if self._starts is None:
-            self._starts = FairPool(_STARTS_PER_ITERATION)
+            self._starts = FairQuota(_STARTS_PER_ITERATION)
             asyncio.get_running_loop().call_soon(setattr, self, "_starts", None)
         return self._starts.take(owner)
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
 from coterie.host import descriptors
-from coterie.shares import EVERYBODY, FairPool, is_stranger, stranger
+from coterie.shares import EVERYBODY, FairQuota, is_stranger, stranger
 
 SURPLUS_MAX: Final = 16
 """Number of connections above the limit of a server, for health checks. A further one replaces the
@@ -89,7 +89,7 @@ class Buffers:
 
     def __init__(self, bytes_max: int) -> None:
         # The first request of every connection arrives before its token is checked.
-        self.pool = FairPool(bytes_max, allowance=bytes_max // 2)
+        self.quota = FairQuota(bytes_max, allowance=bytes_max // 2)
         self.evicted = 0
         self._owners = Owners()
         self._sizes: dict[Closable, int] = {}
@@ -105,7 +105,7 @@ class Buffers:
             if not before:
                 self._owners.add(connection, owner)
             self._sizes[connection] = size
-            self.pool.add(owner, size - before)
+            self.quota.add(owner, size - before)
             while (slowest := self._connection_to_close(owner)) is not None:
                 self._remove(slowest)
                 self.evicted += 1
@@ -118,15 +118,15 @@ class Buffers:
 
     def _connection_to_close(self, owner: str) -> Closable | None:
         # The last connection stays, because one large message may exceed a share.
-        pool, owners = self.pool, self._owners
-        if owners.count(owner) > 1 and pool.used[owner] > pool.limit_of(owner):
+        quota, owners = self.quota, self._owners
+        if owners.count(owner) > 1 and quota.used[owner] > quota.limit_of(owner):
             return owners.oldest(owner)
-        if len(owners.strangers) > 1 and pool.of_strangers > pool.allowance:
+        if len(owners.strangers) > 1 and quota.of_strangers > quota.allowance:
             return next(iter(owners.strangers))
         return None
 
     def _remove(self, connection: Closable) -> None:
-        self.pool.add(self._owners.remove(connection), -self._sizes.pop(connection))
+        self.quota.add(self._owners.remove(connection), -self._sizes.pop(connection))
 
 
 BUFFERS: Final = Buffers(BUFFERED_BYTES_MAX)
@@ -151,8 +151,8 @@ class Limits:
         received, unsent: count the bytes of incomplete requests, and of responses.
 
     Attributes:
-        pool, strangers: the connections of principals, and those that have not sent a valid token.
-        refused: number of connections above the limit. `pool` counts those above the share of a principal.
+        quota, strangers: the connections of principals, and those that have not sent a valid token.
+        refused: number of connections above the limit. `quota` counts those above the share of a principal.
         evicted: number of connections closed to make room for new ones.
     """
 
@@ -167,7 +167,7 @@ class Limits:
         received: Buffers = BUFFERS,
         unsent: Buffers = UNSENT,
     ):
-        self.pool, self.strangers = FairPool(limit), FairPool(limit)
+        self.quota, self.strangers = FairQuota(limit), FairQuota(limit)
         self.has_principals = has_principals
         self.received = received
         self.unsent = unsent
@@ -219,7 +219,7 @@ class Limits:
         self.sweep(owner)
         regular = len(self._open) - len(self._surplus)
         is_allowed = (
-            regular < self.pool.limit and descriptors.is_one_left(regular)
+            regular < self.quota.limit and descriptors.is_one_left(regular)
         ) or self._replace_one(now, owner)
         self._open[connection] = self._silent[connection] = now
         self._set_owner(connection, owner)
@@ -232,8 +232,8 @@ class Limits:
 
     def identify(self, connection: Closable, owner: str) -> bool:
         """Change the owner of a connection; return False if a principal has its share already."""
-        if not is_stranger(owner) and not self.pool.has_room(owner):
-            self.pool.refused += 1
+        if not is_stranger(owner) and not self.quota.has_room(owner):
+            self.quota.refused += 1
             return False
         if connection in self._open:
             self._set_owner(connection, owner)
@@ -249,7 +249,7 @@ class Limits:
             self._count(owner, 1)
 
     def _count(self, owner: str, number: int) -> None:
-        (self.strangers if is_stranger(owner) else self.pool).add(owner, number)
+        (self.strangers if is_stranger(owner) else self.quota).add(owner, number)
 
     def _replace_one(self, now: float, owner: str) -> bool:
         """Close a connection of a stranger, or one without a request; return whether there was any."""
@@ -274,7 +274,7 @@ class Limits:
         now = self._clock()
         # While there is much room, they may be the idle connections of a proxy.
         strangers = self.strangers
-        while strangers.total > strangers.allowance and 2 * len(self._open) > self.pool.limit:
+        while strangers.total > strangers.allowance and 2 * len(self._open) > self.quota.limit:
             connection = self._owners.stranger_to_close(newest)
             if now - self._open[connection] < SILENT_S:
                 break

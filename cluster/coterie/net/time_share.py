@@ -39,7 +39,7 @@ class TimeShare:
     """Runs the steps of one kind of work. Owners get the same time; see `coterie.shares`.
 
     A step cannot be interrupted, so after a slow one, its owner pauses for the same time. It therefore gets at most
-    half, as of every pool.
+    half, as of every quota.
 
     Args:
         iteration_s: the time in each loop iteration.

@@ -17,7 +17,7 @@ from coterie.node.recovery import RestoreOptions
 from coterie.node.refusals import RecentRefusals
 from coterie.node.settings import Counters
 from coterie.node.window import WriteWindow
-from coterie.shares import FairPool
+from coterie.shares import FairQuota
 from coterie.storage.backups import BackupStream
 from coterie.wire.frames import MembersRequest
 
@@ -57,7 +57,7 @@ class NodeApi(Protocol):
     def window(self) -> WriteWindow:
         """The writes in progress that were submitted with `is_windowed`."""
 
-    def pools(self) -> Mapping[str, FairPool]:
+    def quotas(self) -> Mapping[str, FairQuota]:
         """Return what the principals share in this node, by name; read-only."""
 
     def submit(

@@ -223,14 +223,14 @@ class Batcher:
         now_ms: int,
         wall_ms: int,
         *,
-        memory_pool: int = 0,
+        memory_quota: int = 0,
         key_min_age_ms: int = KEY_MIN_AGE_MS,
     ) -> Sealed:
         """Create an entry from queued requests, up to its limits. A request that exceeds them is the only
         one of its queue. If the queues are empty, the entry contains only the time.
 
         Args:
-            memory_pool, key_min_age_ms: see `batch.encode`.
+            memory_quota, key_min_age_ms: see `batch.encode`.
         """
         groups: dict[Origin, list[ForwardedRequest]] = {}
         group: list[ForwardedRequest] = []
@@ -256,7 +256,7 @@ class Batcher:
             ack, delivered = self._acks.get(origin, (0, 0))
             encoded.append(EncodedGroup(origin, ack, group, delivered))
         payload = batch.encode(
-            now_ms, wall_ms, encoded, memory_pool=memory_pool, key_min_age_ms=key_min_age_ms
+            now_ms, wall_ms, encoded, memory_quota=memory_quota, key_min_age_ms=key_min_age_ms
         )
         if not len(self):
             self._acks.clear()

@@ -1,6 +1,6 @@
-"""Size the pool for the state, and refuse new data before the memory or the disk of a voter is full.
+"""Size the quota for the state, and refuse new data before the memory or the disk of a voter is full.
 
-`memory_max` is divided between the process, its log, its requests, its events, and the pool. Counted bytes decide
+`memory_max` is divided between the process, its log, its requests, its events, and the quota. Counted bytes decide
 about refusals (`machine/kernel/accounts.py`), because resident memory often stays high after a deletion. That is only
 the last guard: the real limit is twice `memory_max`, and must leave room for the child that writes a snapshot.
 """
@@ -28,7 +28,7 @@ from coterie.wire.frames import Storage
 logger = logging.getLogger(__name__)
 
 MEMORY_MIN = 128 << 20
-"""The smallest `memory_max`. Its pool has room for about 75,000 small jobs."""
+"""The smallest `memory_max`. Its quota has room for about 75,000 small jobs."""
 
 PROCESS_BYTES = 64 << 20
 """Memory of a node without state, log and clients."""
@@ -44,7 +44,7 @@ _RESIDENT_MAX = 1.9
 """The last guard, as a multiple of `memory_max`: for the resident memory and that child together."""
 
 
-def pool_of(memory_max: int, snapshot_bytes: int) -> int:
+def quota_of(memory_max: int, snapshot_bytes: int) -> int:
     """Return the bytes that a node has for the state, given these settings; 0 if there is no limit."""
     log_bytes = min(snapshot_bytes, memory_max // LOG_PART)
     return memory_max and memory_max - PROCESS_BYTES - log_bytes - memory_max // _BUFFERS_PART
@@ -99,7 +99,7 @@ class Capacity:
 
     Attributes:
         promotable: nodes that would not make the cluster refuse new data if they became voters.
-        pool: bytes for the state; 0 if no voter has a limit.
+        quota: bytes for the state; 0 if no voter has a limit.
     """
 
     def __init__(self, settings: NodeSettings, machine: Callable[[], Machine]) -> None:
@@ -113,7 +113,7 @@ class Capacity:
         self._was_full = False
         self._smallest = "all nodes"
         self._long_logs: list[str] = []
-        self.pool = pool_of(settings.memory_max, settings.engine.snapshot_bytes)
+        self.quota = quota_of(settings.memory_max, settings.engine.snapshot_bytes)
         self.promotable: set[str] = set()
 
     def check(self, command: Command, principal: str) -> None:
@@ -129,8 +129,8 @@ class Capacity:
         ):
             raise shortage.error(shortage.advice)
         # The state machine checks again. This check only keeps refused data out of the log.
-        may_be_refused = not accounts.has_ample_room(principal, self.pool)
-        if may_be_refused and (refusal := accounts.refusal(principal, command, self.pool)):
+        may_be_refused = not accounts.has_ample_room(principal, self.quota)
+        if may_be_refused and (refusal := accounts.refusal(principal, command, self.quota)):
             raise self.error_of(refusal, principal)
 
     def check_log(self, engine: Engine) -> None:
@@ -159,19 +159,19 @@ class Capacity:
         """Why new data is refused, and what to do; None if it is accepted."""
         if self._shortage:
             return self._shortage.advice
-        if memory_use.is_full(self._machine().core.accounts.object_bytes, self.pool):
+        if memory_use.is_full(self._machine().core.accounts.object_bytes, self.quota):
             return self._describe(names_tubes=False)
         return None
 
     def update(self, reports: Mapping[str, Report], voters: Collection[str]) -> None:
         """Use the latest reports of the nodes."""
         machine = self._machine()
-        pools = {
-            node: pool_of(one.memory_max, self._settings.engine.snapshot_bytes)
+        quotas = {
+            node: quota_of(one.memory_max, self._settings.engine.snapshot_bytes)
             for node, one in reports.items()
         }
-        self.pool = min(filter(None, map(pools.get, voters)), default=self.pool)
-        smallest = [node for node in voters if pools.get(node, self.pool) == self.pool]
+        self.quota = min(filter(None, map(quotas.get, voters)), default=self.quota)
+        smallest = [node for node in voters if quotas.get(node, self.quota) == self.quota]
         self._smallest = "all nodes" if len(smallest) == len(voters) else ", ".join(smallest)
         self._details.clear()
         self._long_logs = [
@@ -186,7 +186,7 @@ class Capacity:
         # If the cluster is full anyway, a lost voter must still be replaced.
         if not why_full:
             self.promotable -= {one.node for one in shortages}
-            self.promotable -= {node for node in pools if memory_use.is_full(used, pools[node])}
+            self.promotable -= {node for node in quotas if memory_use.is_full(used, quotas[node])}
         if why_full and not self._was_full:
             logger.warning("refusing new data", extra={"reason": why_full})
         elif self._was_full and not why_full:
@@ -194,7 +194,7 @@ class Capacity:
         self._was_full = bool(why_full)
 
     def _describe(self, *, names_tubes: bool) -> str:
-        text = memory_use.why_full(self._machine(), self.pool, names_tubes=names_tubes)
+        text = memory_use.why_full(self._machine(), self.quota, names_tubes=names_tubes)
         return f"{text}, or raise memory_max on {self._smallest}"
 
     def _shortages(self, reports: Mapping[str, Report], state_bytes: int) -> Iterator[_Shortage]:

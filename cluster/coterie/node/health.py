@@ -228,7 +228,7 @@ class Health:
             level=self._replica.machine.level,
             cluster_id=None if engine.members is None else engine.members.cluster_id,
             memory=self._memory,
-            pool=self._capacity.pool,
+            quota=self._capacity.quota,
             why_full=self._capacity.why_full,
             voters=() if members is None else members.voters,
             uncommitted_voters=latest.voters if latest and members and latest != members else (),

@@ -1,4 +1,4 @@
-"""Report the contents of the pool, so that an operator knows what to delete."""
+"""Report the contents of the quota, so that an operator knows what to delete."""
 
 from __future__ import annotations
 
@@ -37,14 +37,14 @@ _SHOWN_KINDS: Final = {
 }
 
 
-def memory_use(machine: Machine, pool: int, now_ms: int, may_read: MayRead | None) -> MemoryUse:
-    """Return the contents of a pool of this size, with the names that `may_read` accepts.
+def memory_use(machine: Machine, quota: int, now_ms: int, may_read: MayRead | None) -> MemoryUse:
+    """Return the contents of a quota of this size, with the names that `may_read` accepts.
 
     With None, it has no names, which saves a pass over all tubes.
     """
     return MemoryUse(
         used_bytes=machine.core.accounts.object_bytes,
-        limit_bytes=parts_of(pool).data if pool else 0,
+        limit_bytes=parts_of(quota).data if quota else 0,
         kinds=[MemoryItem(*item) for item in _bytes_by_kind(machine).most_common()],
         tubes=[one for one in _largest_tubes(machine) if may_read("tube", one.name)]
         if may_read
@@ -76,21 +76,21 @@ def _bytes_by_kind(machine: Machine) -> Counter[str]:
     return +found
 
 
-def is_full(object_bytes: int, pool: int) -> bool:
-    """Return whether objects leave hardly any room for new data in a pool."""
-    limit = parts_of(pool).data
+def is_full(object_bytes: int, quota: int) -> bool:
+    """Return whether objects leave hardly any room for new data in a quota."""
+    limit = parts_of(quota).data
     # A limit is never reached exactly, because the last request does not fit.
     return limit - object_bytes < min(limit // 50, 2 * JOB_BODY_BYTES_MAX)
 
 
-def why_full(machine: Machine, pool: int, *, names_tubes: bool) -> str:
+def why_full(machine: Machine, quota: int, *, names_tubes: bool) -> str:
     """Return the largest kinds of objects, and how to remove them."""
     kinds = [
         (kind, size)
         for kind, size in _bytes_by_kind(machine).most_common()
         if size >= _MENTIONED_BYTES and kind not in {*INFORMATION, "keys", "slots"}
     ][:LARGEST_MAX]
-    used, limit = machine.core.accounts.object_bytes, parts_of(pool).data
+    used, limit = machine.core.accounts.object_bytes, parts_of(quota).data
     text = (
         f"objects use {mebibytes(used)} of the {mebibytes(limit)} that memory_max leaves for them"
     )

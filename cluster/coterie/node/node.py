@@ -41,7 +41,7 @@ from coterie.peers.dialling import Addresses, addresses_to_dial
 from coterie.replication import positions
 from coterie.replication.engine import Engine
 from coterie.replication.guard import LogsDiverged
-from coterie.shares import FairPool
+from coterie.shares import FairQuota
 from coterie.storage.background import Background, inline
 from coterie.storage.backups import BackupStream
 from coterie.storage.disk import Disk
@@ -294,10 +294,10 @@ class Node:
     def window(self) -> WriteWindow:
         return self.requests.pending.window
 
-    def pools(self) -> dict[str, FairPool]:
+    def quotas(self) -> dict[str, FairQuota]:
         pending, memory = (
             self.requests.pending,
-            self.machine.core.accounts.as_pool(self._capacity.pool),
+            self.machine.core.accounts.as_quota(self._capacity.quota),
         )
         return {"writes": pending.ordinary, "urgent-writes": pending.urgent, "memory-bytes": memory}
 

@@ -128,7 +128,7 @@ class ClusterStatus:
     """The state of the cluster as known to this node.
 
     memory: resident memory of this node, as a share of its `memory_max`.
-    pool: bytes for the state; 0 if there is no limit.
+    quota: bytes for the state; 0 if there is no limit.
     why_full: why this node refuses new data.
     voters: the members that count in majorities, also if they are lost.
     uncommitted_voters: the voters after a change of the members that is not committed; else empty.
@@ -150,7 +150,7 @@ class ClusterStatus:
     level: int = 1
     cluster_id: str | None = None
     memory: float = 0.0
-    pool: int = 0
+    quota: int = 0
     why_full: str | None = None
     voters: tuple[str, ...] = ()
     uncommitted_voters: tuple[str, ...] = ()

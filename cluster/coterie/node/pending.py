@@ -14,7 +14,7 @@ import msgspec
 from coterie.api.schema.base import Outcome
 from coterie.errors import CoterieError, NoLeader, ShuttingDown
 from coterie.node.window import WriteWindow
-from coterie.shares import FairPool
+from coterie.shares import FairQuota
 from coterie.wire.frames import ForwardedRequest
 
 
@@ -67,7 +67,7 @@ class PendingRequest(msgspec.Struct, eq=False):
         is_cancelled: its client has cancelled it, so a grant is undone even if it has a key.
         is_leaving: its removal from its queue was requested, because this node shuts down.
         waits_for_leader: it waits for a leader until its deadline.
-        pool: counts it for its principal, until it is applied.
+        quota: counts it for its principal, until it is applied.
         places, places_owner: its part of the window until it is applied, and the name under which that counts.
     """
 
@@ -77,7 +77,7 @@ class PendingRequest(msgspec.Struct, eq=False):
     deadline: float
     parks_for: float
     waits_for_leader: bool = False
-    pool: FairPool | None = None
+    quota: FairQuota | None = None
     places: int = 0
     places_owner: str = ""
     attempts: int = 0
@@ -103,7 +103,7 @@ class Pending:
     """
 
     def __init__(self, *, limit: int, round_trip: float = 0.0) -> None:
-        self.ordinary, self.urgent = FairPool(limit - limit // 4), FairPool(limit // 4)
+        self.ordinary, self.urgent = FairQuota(limit - limit // 4), FairQuota(limit // 4)
         self.window = WriteWindow(round_trip)
         self._limit = limit
         self._requests: dict[int, PendingRequest] = {}
@@ -158,8 +158,8 @@ class Pending:
         request = self._requests.pop(seq, None)
         if request is not None:
             self._mark_unsent(request)
-            if request.pool is not None:
-                _leave_pool(request, request.pool)
+            if request.quota is not None:
+                _leave_quota(request, request.quota)
             if request.places:
                 self.window.leave(request.places_owner, request.places)
             self._internal -= request.encoded.internal
@@ -190,8 +190,8 @@ class Pending:
         request = self._requests.get(seq)
         if request is not None and not request.is_parked:
             self._mark_unsent(request)
-            if request.pool is not None:
-                _leave_pool(request, request.pool)
+            if request.quota is not None:
+                _leave_quota(request, request.quota)
             self.leave_window(seq)
             request.is_parked = True
             request.deadline += request.parks_for
@@ -234,6 +234,6 @@ def units_of(body: bytes) -> int:
     return 1 + len(body) // 1024
 
 
-def _leave_pool(request: PendingRequest, pool: FairPool) -> None:
-    pool.add(request.encoded.principal, -units_of(request.encoded.body))
-    request.pool = None
+def _leave_quota(request: PendingRequest, quota: FairQuota) -> None:
+    quota.add(request.encoded.principal, -units_of(request.encoded.body))
+    request.quota = None

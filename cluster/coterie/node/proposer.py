@@ -107,7 +107,7 @@ class Proposer:
         sealed = term.batcher.seal(
             term.now_ms(self._round_at),
             self._wall_clock.now_ms(),
-            memory_pool=self._capacity.pool,
+            memory_quota=self._capacity.quota,
             key_min_age_ms=self._settings.key_min_age_ms,
         )
         term.pace.add(self._engine.last_index + 1, sealed, self._round_at)

@@ -28,7 +28,7 @@ from coterie.api.schema.base import (
 )
 from coterie.machine.kernel.accounts import LEASES
 from coterie.machine.machine import Machine
-from coterie.shares import EVERYBODY, FairPool, is_stranger
+from coterie.shares import EVERYBODY, FairQuota, is_stranger
 
 logger = logging.getLogger(__name__)
 
@@ -99,13 +99,13 @@ class RecentRefusals:
         if error.code in CODES:
             self._add(self._limit_of(error, command, principal), None)
 
-    def add_pool(self, pool: FairPool, owner: str, what: str) -> None:
-        """Count a request for which a pool of this node, or the share of its owner, had no room."""
+    def add_quota(self, quota: FairQuota, owner: str, what: str) -> None:
+        """Count a request for which a quota of this node, or the share of its owner, had no room."""
         if owner == EVERYBODY:
-            self.add_at_node(what, pool.limit)
+            self.add_at_node(what, quota.limit)
         elif not is_stranger(owner):
             limit = _Limit("share_exceeded", f"{what} {OF_PRINCIPAL}", "principal", owner)
-            self._add(limit, pool.limit_of(owner))
+            self._add(limit, quota.limit_of(owner))
 
     def add_at_node(self, what: str, size: int | None, count: int = 1) -> None:
         """Count the refusals of a limit of this node, such as "connections"."""

@@ -262,10 +262,10 @@ class Requests:
             )
         if len(body) > _SMALL_BYTES and not command.is_urgent:
             self._capacity.check_log(self._engine)
-        pool = None
+        quota = None
         if principal:
-            pool = pending.urgent if command.is_urgent else pending.ordinary
-            if not pool.take(principal, units_of(body)):
+            quota = pending.urgent if command.is_urgent else pending.ordinary
+            if not quota.take(principal, units_of(body)):
                 raise errors.ShareExceeded(
                     f'"{principal}" has as many writes in progress at this node as remain for all '
                     "others; try again in a second"
@@ -283,7 +283,7 @@ class Requests:
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000
         pending.add(
             PendingRequest(
-                encoded, on_reply, now, deadline, parks_for, waits_for_leader, pool, places, owner
+                encoded, on_reply, now, deadline, parks_for, waits_for_leader, quota, places, owner
             )
         )
         if not self._new and (self._can_propose() or not self._engine.is_leader):

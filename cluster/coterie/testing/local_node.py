@@ -26,7 +26,7 @@ from coterie.node.recovery import RestoreOptions
 from coterie.node.refusals import RecentRefusals
 from coterie.node.settings import Counters
 from coterie.node.window import WriteWindow
-from coterie.shares import FairPool
+from coterie.shares import FairQuota
 from coterie.storage.backups import BackupInfo, BackupStream
 from coterie.wire import commands, snapshot
 from coterie.wire.frames import MembersRequest
@@ -68,7 +68,7 @@ class LocalNode:
         abandoned: handles passed to `abandon`.
         members: the members of the cluster; only n1 exists.
         http, fronts: the addresses in its status.
-        memory_pool: bytes for the state.
+        memory_quota: bytes for the state.
     """
 
     def __init__(self, *, wall_ms: int | None = None) -> None:
@@ -80,7 +80,7 @@ class LocalNode:
         self.fail_with: CoterieError | None = None
         self.is_silent = False
         self.leader: str | None = "n1"
-        self.memory_pool = 4 << 30
+        self.memory_quota = 4 << 30
         self.taken: list[Command] = []
         self.abandoned: list[int] = []
         self.members = Members("0" * 32, {"n1": Member("127.0.0.1:7201", "1" * 32)})
@@ -97,8 +97,8 @@ class LocalNode:
         self._windowed: list[str] = []
         self._listeners: dict[Callable[[], None], None] = {}
 
-    def pools(self) -> dict[str, FairPool]:
-        return {"memory-bytes": self.machine.core.accounts.as_pool(self.memory_pool)}
+    def quotas(self) -> dict[str, FairQuota]:
+        return {"memory-bytes": self.machine.core.accounts.as_quota(self.memory_quota)}
 
     def submit(
         self,
@@ -306,7 +306,7 @@ class LocalNode:
             why_not_ready=why,
             stale_ms=self.stale_ms(),
             nodes=(here,),
-            pool=self.memory_pool,
+            quota=self.memory_quota,
             cluster_id=self.cluster_id,
             level=self.machine.level,
             voters=self.members.voters,
@@ -338,7 +338,7 @@ class LocalNode:
         delivered = self._index - 1
         groups = (Group(Origin("n1", 1), ack, requests, delivered),) if requests else ()
         for answer in self.machine.apply(
-            self._index, LogEntry(self._time_ms, self.wall_ms(), groups, self.memory_pool)
+            self._index, LogEntry(self._time_ms, self.wall_ms(), groups, self.memory_quota)
         ):
             seq = answer.request.seq
             waiting = self._waiting.get(seq)

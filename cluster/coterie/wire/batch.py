@@ -4,7 +4,7 @@ The leader copies the encoded requests without decoding them; every node decodes
 applies the entry. A request that cannot be decoded is refused on every node in the same way, so it
 cannot stop a node. An invalid envelope raises an error, because no correct leader creates one.
 
-    [version, now_ms, wall_ms, [group, ...], memory_pool, key_min_age_ms]
+    [version, now_ms, wall_ms, [group, ...], memory_quota, key_min_age_ms]
     group: [node, boot, ack, delivered, numbers, commands, principals, keys, fingerprints, applied]
 
 A group has an array for each field of its requests, because the time of CBOR grows with the number of values. The last
@@ -72,7 +72,7 @@ class _Envelope(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     now_ms: Count
     wall_ms: _TimeMs
     groups: tuple[_Group, ...]
-    memory_pool: Count = 0
+    memory_quota: Count = 0
     key_min_age_ms: Count = KEY_MIN_AGE_MS
 
 
@@ -81,19 +81,19 @@ def encode(
     wall_ms: int,
     groups: Sequence[EncodedGroup] = (),
     *,
-    memory_pool: int = 0,
+    memory_quota: int = 0,
     key_min_age_ms: int = KEY_MIN_AGE_MS,
 ) -> bytes:
     """Encode one entry. Without groups, it contains only the time.
 
     Args:
-        memory_pool, key_min_age_ms: see `LogEntry`.
+        memory_quota, key_min_age_ms: see `LogEntry`.
     """
     rows = [*map(_row, groups)]
     if key_min_age_ms != KEY_MIN_AGE_MS:
-        return cbor.encode([VERSION, now_ms, wall_ms, rows, memory_pool, key_min_age_ms])
-    if memory_pool:
-        return cbor.encode([VERSION, now_ms, wall_ms, rows, memory_pool])
+        return cbor.encode([VERSION, now_ms, wall_ms, rows, memory_quota, key_min_age_ms])
+    if memory_quota:
+        return cbor.encode([VERSION, now_ms, wall_ms, rows, memory_quota])
     return cbor.encode([VERSION, now_ms, wall_ms, rows])
 
 
@@ -125,7 +125,7 @@ def decode(data: bytes | memoryview, codec: commands.Codec | None = None) -> Log
     codec = codec or commands.at(levels.LEVEL)
     groups = tuple([_read(group, codec) for group in envelope.groups])
     return LogEntry(
-        envelope.now_ms, envelope.wall_ms, groups, envelope.memory_pool, envelope.key_min_age_ms
+        envelope.now_ms, envelope.wall_ms, groups, envelope.memory_quota, envelope.key_min_age_ms
     )
 
 

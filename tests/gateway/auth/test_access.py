@@ -69,7 +69,7 @@ async def client(root: Caller, principal: str, *rights: str) -> Caller:
 
 async def test_the_use_of_the_memory_has_only_readable_tubes(make_api: MakeApi) -> None:
     api, root = await guarded(make_api)
-    api.node.memory_pool = 1 << 20
+    api.node.memory_quota = 1 << 20
     ann = await client(root, "ann", "read cluster", "use jobs/mail")
     await root.call("PUT /v1/roles/of-ann", {"memory_limit": 350_000})
     await root.call("POST /v1/tubes/secret/jobs", {"body": "x"})
@@ -312,7 +312,7 @@ async def test_totals_of_tubes_need_the_right_to_read_all_of_them(make_api: Make
 async def test_a_team_at_its_memory_limit_can_still_work_off_its_jobs(make_api: MakeApi) -> None:
     """Other teams are not affected."""
     api, root = await guarded(make_api)
-    api.node.memory_pool = 10**9
+    api.node.memory_quota = 10**9
     ann, bob = await client(root, "ann", "use jobs"), await client(root, "bob", "use jobs")
     await root.call("PUT /v1/roles/of-ann", {"rights": ["use jobs"], "memory_limit": 100_000})
     put = "POST /v1/tubes/mail/jobs", {"body": "x" * 40_000}
@@ -321,7 +321,7 @@ async def test_a_team_at_its_memory_limit_can_still_work_off_its_jobs(make_api: 
     assert 'memory_limit of the role "of-ann"' in got[2].body["detail"]
     assert (await bob.call(*put)).status == 201
     shares = (await ann.call("GET /v1/usage")).body["shares"]
-    assert [one["limit"] for one in shares if one["pool"] == "memory-bytes"] == [100_000]
+    assert [one["limit"] for one in shares if one["quota"] == "memory-bytes"] == [100_000]
     [job] = (await ann.call("POST /v1/tubes/mail/reserve")).body["jobs"]
     await ann.call(f"POST /v1/jobs/{job['job']}/delete", {"token": job["token"]})
     assert (await ann.call(*put)).status == 201
@@ -540,7 +540,7 @@ async def test_sessions_are_listed_and_revoked_by_principal(make_api: MakeApi) -
     assert [(one["principal"], len(one["revoked"])) for one in listed] == [("ann", 1)] * 2
     got = await root.call("POST /v1/sessions/revoke", {"principal": "ann", "force": True})
     assert got.body == {"principal": "ann", "sessions": 2}
-    assert [*api.node.pools()["memory-bytes"].used] == ["root", "bob"]
+    assert [*api.node.quotas()["memory-bytes"].used] == ["root", "bob"]
 
 
 @pytest.mark.parametrize("is_on", [False, True])

@@ -218,7 +218,7 @@ async def test_the_names_of_a_wait_count_as_bytes(make_api: MakeApi) -> None:
 
     async def used() -> list[int]:
         shares = (await ann.call("GET /v1/usage")).body["shares"]
-        return [one["used"] for one in shares if one["pool"] == "request-bytes"]
+        return [one["used"] for one in shares if one["quota"] == "request-bytes"]
 
     tubes = [str(number) for number in range(100)]
     waiting = api.start(ann.call("POST /v1/reserve", WAIT | {"tubes": tubes}))

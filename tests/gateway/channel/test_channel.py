@@ -118,7 +118,7 @@ async def test_invalid_operations_leave_the_channel_open(api: Api, protocol: str
         got = await channel.call(*request)
         assert (got.status, got.body.get("field")) == (status, field), request[0]
     assert "coterie-stale-ms" in (await channel.call("GET /v1/locks?consistency=stale")).headers
-    assert BUFFERS.pool.total == 0
+    assert BUFFERS.quota.total == 0
 
 
 @both_encodings

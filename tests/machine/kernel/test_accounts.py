@@ -79,8 +79,8 @@ from tests.machine.snapshots import load_checked
 from tests.walks import scaled, walk_rng
 
 HOUR = 3_600_000
-POOL = 1_600 << 10
-ROOM = parts_of(POOL).data
+QUOTA = 1_600 << 10
+ROOM = parts_of(QUOTA).data
 
 
 class Client:
@@ -115,7 +115,7 @@ class Client:
 @pytest.fixture
 def drive() -> Drive:
     drive = Drive()
-    drive.memory_pool = POOL
+    drive.memory_quota = QUOTA
     return drive
 
 
@@ -135,7 +135,7 @@ def test_accounts_follow_the_objects(
     """They count every named object, equal those of a snapshot, and end with the last object."""
     monkeypatch.setattr(all_walk, "PRINCIPALS", ("ann", "", "root"))
     walk, machine = all_walk.AllWalk(walk_rng(seed, number)), Machine()
-    walk.memory_pool, accounts = 80_000 * (number % 2), machine.core.accounts
+    walk.memory_quota, accounts = 80_000 * (number % 2), machine.core.accounts
     for index in range(1, 301):
         walk.pass_time(machine)
         walk.read(machine.apply(index, walk.batch(machine)))
@@ -303,7 +303,7 @@ def set_ceiling(drive: Drive, principal: str, limit: int) -> None:
     drive.ask(SetRole("r", (), memory_limit=limit), SetToken("t", "0" * 64, principal, ("r",)))
 
 
-@pytest.mark.parametrize("limit", [200_000, ROOM], ids=["ceiling", "pool"])
+@pytest.mark.parametrize("limit", [200_000, ROOM], ids=["ceiling", "quota"])
 @pytest.mark.parametrize(
     ("kind", "atomic"),
     # An atomic batch cannot open sessions or set schedules.
@@ -319,7 +319,7 @@ def test_a_batch_is_accepted_only_if_its_data_fits(
     for size in (*[32] * 31, 16, 8, 4, 2, 1):
         ann.send(Batch(tuple(LARGE[kind](ann, next(numbers)) for _ in range(size)), atomic))
         beyond = limits.CEILING_RESERVE_BYTES_MIN if kind == "meta" else 0
-        assert ann.used <= limit + beyond + (limit == ROOM) * parts_of(POOL).small
+        assert ann.used <= limit + beyond + (limit == ROOM) * parts_of(QUOTA).small
     assert ann.used > (0.5 if kind == "meta" else 0.85) * limit
 
 
@@ -506,16 +506,18 @@ def test_the_saving_of_a_replace_is_the_same_after_a_restart(drive: Drive) -> No
     set_ceiling(drive, "ann", 1)
     put, machines = PutTasks("p", (NewTask("b"),), replace=True), [drive.machine]
     machines.append(load_checked(drive.machine.dump()))
-    assert [one.core.accounts.refusal("ann", put, POOL) for one in machines] == [None, None]
+    assert [one.core.accounts.refusal("ann", put, QUOTA) for one in machines] == [None, None]
 
 
-def test_keys_get_an_eighth_of_the_pool(drive: Drive) -> None:
+def test_keys_get_an_eighth_of_the_quota(drive: Drive) -> None:
     """One principal gets about half of that. They do not use up its share, or push out the keys of others."""
     ann, bob = Client(drive, "ann"), Client(drive, "bob")
     first, used = bob.send(PutJob("t", b""), key="first"), ann.used
     for number in range(1_500):
         ann.send(AcquireLock("9-none", "x"), key=str(number))
-    assert drive.machine.requests.key_memory == pytest.approx(POOL / 8 * 13 / 16 * 3 / 5, abs=2_000)
+    assert drive.machine.requests.key_memory == pytest.approx(
+        QUOTA / 8 * 13 / 16 * 3 / 5, abs=2_000
+    )
     assert ann.used == used
     assert bob.send(PutJob("t", b""), key="first") == first
 
@@ -541,7 +543,7 @@ def test_limits_are_shared(
 ) -> None:
     """Root can use the rest."""
     monkeypatch.setattr(limits, limit, most := 80)
-    drive.memory_pool = 0  # No job is packed.
+    drive.memory_quota = 0  # No job is packed.
     drive.ask(SetSemaphore("closed", 0), CreateFifo("f", HOUR, HOUR, HOUR, HOUR))
     numbers, found = count(), []
     for client in [Client(drive, name) for name in ("ann", "bob", "root")]:
@@ -570,7 +572,7 @@ def test_long_texts_shorten_events_and_history(
         granted = ann.send(AcquireLock(ann.session, name))
         assert isinstance(granted, LockGranted)
         ann.send(ReleaseLock(ann.session, name, granted.token))
-    assert len([*machine.history.after(0)]) == POOL // 16 // (400 + name.__sizeof__())
+    assert len([*machine.history.after(0)]) == QUOTA // 16 // (400 + name.__sizeof__())
     assert len([*machine.locks._table.history]) == 10
 
 

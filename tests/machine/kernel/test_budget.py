@@ -211,7 +211,7 @@ def test_the_longest_batch_of_simple_commands_fits(atomic: bool) -> None:
 def test_the_batches_of_the_sdks_always_fit(atomic: bool) -> None:
     """These jobs have all features that take steps."""
     drive, numbers = Drive(), range(1, COMMANDS_MAX + 1)
-    drive.principal, drive.memory_pool = "ann", 1_000_000
+    drive.principal, drive.memory_quota = "ann", 1_000_000
     puts = [
         PutJob("t", b"", key=f"k{n}", group=f"g{n}", keep_ms=HOUR, replace=True) for n in numbers
     ]

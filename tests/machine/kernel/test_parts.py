@@ -1,4 +1,4 @@
-"""The parts of the pool: information is given up before work is refused, and data never takes the reserve."""
+"""The parts of the quota: information is given up before work is refused, and data never takes the reserve."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from tests.machine.drive import Drive
 from tests.machine.kernel.test_accounts import HOUR, Client, set_ceiling
 from tests.machine.snapshots import load_checked
 
-POOL = 2 << 20
-PARTS = parts_of(POOL)
+QUOTA = 2 << 20
+PARTS = parts_of(QUOTA)
 PUT = PutJob("t", b"x" * 2_000)
 ERROR = Failure("OSError", "m" * 1_000)
 
@@ -35,7 +35,7 @@ ERROR = Failure("OSError", "m" * 1_000)
 @pytest.fixture(params=["", "root", "ann"], ids=["no access control", "root", "principal"])
 def client(request: pytest.FixtureRequest) -> Client:
     drive = Drive()
-    drive.memory_pool = POOL
+    drive.memory_quota = QUOTA
     return Client(drive, request.param)
 
 
@@ -49,11 +49,11 @@ def fail_one(client: Client, tube: str) -> JobView:
     return view
 
 
-@pytest.mark.parametrize("pool", [1, POOL, 768 << 20, 12 << 30])
-def test_the_parts_add_up(pool: int) -> None:
-    parts = parts_of(pool)
-    assert parts.objects + parts.errors + parts.keys + parts.slots + parts.unpacked == pool
-    assert parts.data >= pool / 2  # `Accounts.has_ample_room` relies on this.
+@pytest.mark.parametrize("quota", [1, QUOTA, 768 << 20, 12 << 30])
+def test_the_parts_add_up(quota: int) -> None:
+    parts = parts_of(quota)
+    assert parts.objects + parts.errors + parts.keys + parts.slots + parts.unpacked == quota
+    assert parts.data >= quota / 2  # `Accounts.has_ample_room` relies on this.
 
 
 def test_a_full_backlog_can_fail_and_be_purged(client: Client) -> None:
@@ -100,17 +100,17 @@ def test_finished_jobs_take_no_room_from_new_ones(client: Client) -> None:
     kept = [*machine.jobs.store.finished.by_id]
     assert kept == [*range(kept[0], jobs + 1)] and kept[0] > 1
     assert [
-        memory_use(machine, POOL, ms, lambda *_: True).finished_kept_ms for ms in (0, HOUR)
+        memory_use(machine, QUOTA, ms, lambda *_: True).finished_kept_ms for ms in (0, HOUR)
     ] == [0, None]
 
 
 def test_only_a_principal_with_a_limit_of_its_own_has_a_share() -> None:
     drive = Drive()
-    drive.memory_pool = POOL
+    drive.memory_quota = QUOTA
     set_ceiling(drive, "bob", 100_000)
     Client(drive, "bob").fill(lambda _: PutJob("t", b"x" * 500))
     Client(drive, "eve").fill(lambda _: PUT)
-    assert [*memory_use(drive.machine, POOL, 0, lambda *_: True).shares] == ["bob"]
+    assert [*memory_use(drive.machine, QUOTA, 0, lambda *_: True).shares] == ["bob"]
 
 
 def test_an_expired_token_is_removed_by_cluster_time() -> None:

@@ -16,14 +16,14 @@ from coterie.api.sessions import CloseSession, OpenSession
 from coterie.api.tasks import NewTask, PutTasks
 from coterie.machine.kernel.accounts import LEASES
 from coterie.machine.kernel.parts import parts_of, parts_of_ceiling
-from coterie.node.capacity import pool_of
+from coterie.node.capacity import quota_of
 from tests.machine.drive import Drive
 from tests.machine.kernel.test_accounts import EVERY_HOUR, HOUR, Client, set_ceiling
 from tests.machine.snapshots import load_checked
 from tests.walks import scaled, walk_rng
 
-POOL = 16 << 20
-PARTS = parts_of(POOL)
+QUOTA = 16 << 20
+PARTS = parts_of(QUOTA)
 CEILING = 4 << 20
 BODY = b"x" * 10_000
 SESSION = OpenSession("s", HOUR, meta=BODY)
@@ -34,7 +34,7 @@ everybody = pytest.mark.parametrize("name", ["", "root", "ann"])
 @pytest.fixture
 def drive() -> Drive:
     drive = Drive()
-    drive.memory_pool = POOL
+    drive.memory_quota = QUOTA
     return drive
 
 
@@ -74,14 +74,14 @@ class TestTheLimitHolds:
         assert PARTS.objects - 2 * len(BODY) < accounts.object_bytes <= PARTS.objects
 
     def test_a_container_of_2_gib_has_476_mib_for_one_tube(self) -> None:
-        assert parts_of(pool_of(1 << 30, 64 << 20)).data >> 20 == 476
+        assert parts_of(quota_of(1 << 30, 64 << 20)).data >> 20 == 476
 
-    @pytest.mark.parametrize("pool", [POOL, POOL // 4], ids=["full", "lowered"])
-    def test_only_growth_is_refused(self, drive: Drive, pool: int) -> None:
+    @pytest.mark.parametrize("quota", [QUOTA, QUOTA // 4], ids=["full", "lowered"])
+    def test_only_growth_is_refused(self, drive: Drive, quota: int) -> None:
         ann = Client(drive, "ann")
         ann.send(PutJob("backlog", BODY))
         fill(ann)
-        drive.memory_pool = pool
+        drive.memory_quota = quota
         larger, same = PutJob("backlog", BODY * 2), PutJob("backlog", BODY)
         assert ann.send(Batch((DeleteJob(1), larger), atomic=True)) == MemoryUsed()
         assert isinstance(ann.send(Batch((DeleteJob(1), same), atomic=True)), Batched)
@@ -89,10 +89,10 @@ class TestTheLimitHolds:
 
 class TestABacklogCostsNoLease:
     @everybody
-    @pytest.mark.parametrize("pool", [POOL, POOL // 4], ids=["full", "restored into less"])
-    def test_workers_can_drain_it(self, drive: Drive, name: str, pool: int) -> None:
+    @pytest.mark.parametrize("quota", [QUOTA, QUOTA // 4], ids=["full", "restored into less"])
+    def test_workers_can_drain_it(self, drive: Drive, name: str, quota: int) -> None:
         fill(Client(drive, name))
-        drive.machine, drive.memory_pool = load_checked(drive.machine.dump()), pool
+        drive.machine, drive.memory_quota = load_checked(drive.machine.dump()), quota
         worker = Client(drive, name)
         while finish_one(worker):
             pass
@@ -101,14 +101,14 @@ class TestABacklogCostsNoLease:
     def test_a_backlog_in_many_tubes_leaves_the_reserve(self, drive: Drive) -> None:
         ann = Client(drive, "ann")
         ann.fill(lambda number: PutJob(str(number), BODY))
-        drive.memory_pool = POOL // 4
+        drive.memory_quota = QUOTA // 4
         finish_one(ann)
 
     def test_a_queue_can_be_joined(self, drive: Drive) -> None:
         ann = Client(drive, "ann")
         ann.send(CreateFifo("f", HOUR, HOUR, HOUR, HOUR))
         fill(ann)
-        drive.memory_pool = POOL // 4
+        drive.memory_quota = QUOTA // 4
         assert not isinstance(ann.send(JoinFifo("f", "ticket")), Refusal)
 
     def test_a_principal_with_more_leases_than_the_reserve_gets_more(self, drive: Drive) -> None:
@@ -133,7 +133,7 @@ class TestABacklogCostsNoLease:
             assert client.used == pytest.approx(most / 2**part, abs=2 * len(BODY))
 
 
-@pytest.mark.parametrize("ceiling", [None, CEILING], ids=["pool", "ceiling"])
+@pytest.mark.parametrize("ceiling", [None, CEILING], ids=["quota", "ceiling"])
 @pytest.mark.parametrize("flood", ["jobs", "tasks"])
 def test_a_producer_that_loops_does_not_stop_small_tubes(
     drive: Drive, ceiling: int | None, flood: str
@@ -150,7 +150,7 @@ def test_a_producer_that_loops_does_not_stop_small_tubes(
     assert ann.send(RunSchedule("s")).run == "started"
 
 
-@pytest.mark.parametrize("ceiling", [None, CEILING], ids=["pool", "ceiling"])
+@pytest.mark.parametrize("ceiling", [None, CEILING], ids=["quota", "ceiling"])
 class TestSmallTubesKeepTheirRoom:
     @pytest.fixture
     def root(self, drive: Drive, ceiling: int | None) -> Client:
@@ -240,13 +240,13 @@ def test_the_promises_are_laws(drive: Drive, number: int, seed: int) -> None:
         for one in clients:
             own, reserve = lease_bytes(one), (own_parts if one.name == "ann" else PARTS).reserve
             if own < reserve // 4 and leases < PARTS.reserve // 4:
-                assert accounts.refusal(one.name, SESSION, POOL) is None
+                assert accounts.refusal(one.name, SESSION, QUOTA) is None
         # The next principal always finds room, however many leases the others have.
-        assert accounts.refusal("new", SESSION, POOL) is None
+        assert accounts.refusal("new", SESSION, QUOTA) is None
 
         # 3. A put into a large tube leaves the room for small ones.
         if type(command) is PutJob and not command.replace:
             is_put = len(drive.machine.jobs) > len(before)
             if is_put and accounts.backlog_of(command.tube) > PARTS.small:
                 size = own_parts.small // 3
-                assert accounts.refusal(client.name, PutJob("small", b"x" * size), POOL) is None
+                assert accounts.refusal(client.name, PutJob("small", b"x" * size), QUOTA) is None

@@ -143,7 +143,7 @@ def measure_backlog(body_bytes: int) -> list[int]:
     drive, rng = Drive(), random.Random(0)
     machine, drive.wall_ms, drive.principal = drive.machine, WALL_MS, "billing"
     # The errors of most jobs find no room, as in a full cluster.
-    drive.memory_pool = 3 * STATE_BYTES
+    drive.memory_quota = 3 * STATE_BYTES
     # As in a cluster that has run for a year.
     drive.at(10_000 * HOUR)
     machine.jobs.skip_ids(2**50)

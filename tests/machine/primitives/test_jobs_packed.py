@@ -44,7 +44,7 @@ from tests.machine.drive import Drive
 from tests.machine.snapshots import reloaded
 
 HOUR = 3_600_000
-POOL = 2 << 20
+QUOTA = 2 << 20
 
 
 @pytest.fixture
@@ -113,10 +113,10 @@ def test_reserved_jobs_and_those_with_a_group_or_a_large_body_are_objects(drive:
 
 def test_a_short_queue_stays_objects_beside_a_backlog() -> None:
     drive = Drive()
-    drive.memory_pool = 8 * POOL
+    drive.memory_quota = 8 * QUOTA
     for _ in range(30):
         drive.ask(*[PutJob("later", b"", delay_ms=HOUR)] * 100)
-    jobs, room = store_of(drive).jobs, parts_of(drive.memory_pool).unpacked
+    jobs, room = store_of(drive).jobs, parts_of(drive.memory_quota).unpacked
     assert 0.75 * room < jobs.unpacked_bytes < 0.85 * room
     packed = jobs.records.size
     drive.ask(*[PutJob("mail", b"")] * 50, *[PutJob("later", b"")] * 20)
@@ -128,7 +128,7 @@ def test_a_short_queue_stays_objects_beside_a_backlog() -> None:
 
 def test_the_default_container_keeps_20_000_jobs_as_objects() -> None:
     drive = Drive()
-    drive.memory_pool = 768 << 20
+    drive.memory_quota = 768 << 20
     for _ in range(200):
         drive.ask(*[PutJob("t", b"")] * 100)
     assert len(store_of(drive).jobs.objects) == 20_000
@@ -229,7 +229,7 @@ def test_the_rules_compare_the_totals_and_indexes_with_the_records(
 
 
 def test_an_error_type_for_each_job_stays_within_the_room_for_errors(drive: Drive) -> None:
-    drive.memory_pool = POOL
+    drive.memory_quota = QUOTA
     for tube in ["t"] * 300 + ["other"]:
         drive.one(PutJob(tube, b""))
     accounts, jobs = drive.machine.core.accounts, store_of(drive).jobs
@@ -237,7 +237,7 @@ def test_an_error_type_for_each_job_stays_within_the_room_for_errors(drive: Driv
     for id in range(1, 300):
         fail(drive, id, f"Error{id}")
     assert accounts.object_bytes == before
-    assert accounts.by_kind["errors"] <= parts_of(POOL).errors
+    assert accounts.by_kind["errors"] <= parts_of(QUOTA).errors
     assert (jobs[1].error_type, jobs[299].error_type) == ("Error1", TYPE_NOT_STORED)
     # A known type needs no room, and another tube has its own share.
     fail(drive, 300, "Error1")
@@ -252,7 +252,7 @@ def test_an_error_type_for_each_job_stays_within_the_room_for_errors(drive: Driv
 
 def test_new_error_types_are_stored_when_messages_have_filled_their_room(drive: Drive) -> None:
     """Each tube takes half of the room that is left."""
-    drive.memory_pool = POOL
+    drive.memory_quota = QUOTA
     store, error = store_of(drive), Failure("KeyError", "m" * 300)
     for number in range(8):
         for _ in range(300 >> number // 2):
@@ -268,7 +268,7 @@ def test_new_error_types_are_stored_when_messages_have_filled_their_room(drive: 
 
 
 def test_jobs_with_their_own_names_keep_their_error_types(drive: Drive) -> None:
-    drive.memory_pool = POOL
+    drive.memory_quota = QUOTA
     for number in range(500):
         drive.one(PutJob("t", b"", name=f"invoice-{number}"))
     accounts, store = drive.machine.core.accounts, store_of(drive)

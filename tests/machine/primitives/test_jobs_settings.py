@@ -143,7 +143,7 @@ class TestFinishedJobs:
         ]
 
     def test_the_principal_with_the_most_loses_its_oldest(self, drive: Drive) -> None:
-        drive.memory_pool = 4 * 45_000
+        drive.memory_quota = 4 * 45_000
         for job, drive.principal in enumerate(["ann"] + ["bob"] * 9, 1):
             drive.ask(PutJob("mail", b"x" * 10_000, keep_ms=100), CancelJob(job))
         assert kept(drive) == [1, 8, 9, 10]

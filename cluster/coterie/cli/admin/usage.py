@@ -21,17 +21,17 @@ def _brief(share: FieldValues) -> FieldValues:
         parameters=(
             option(
                 "all",
-                'Show the largest users of each pool; needs "read cluster".',
+                'Show the largest users of each quota; needs "read cluster".',
                 location="query",
                 kind="switch",
             ),
         ),
         items="shares",
-        columns=("pool", "principal", "used", "limit"),
-        id_field="pool",
+        columns=("quota", "principal", "used", "limit"),
+        id_field="quota",
         brief=_brief,
-        details="A principal may take at most as much of each pool as remains for the others, so its limit "
-        "changes with their use. Each node has its own pools, except for memory-bytes; select the node "
+        details="A principal may take at most as much of each quota as remains for the others, so its limit "
+        "changes with their use. Each node has its own quotas, except for memory-bytes; select the node "
         "with --endpoints.",
         examples=("coterie usage", "coterie usage --all"),
     ),

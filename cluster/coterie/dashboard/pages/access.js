@@ -60,15 +60,15 @@ export async function usage(reader, { prefix = "" }) {
   const rows = shares.filter((row) => row.principal.startsWith(prefix));
   return [
     top("Usage"),
-    table(rows, (row) => `${row.pool} ${row.principal} ${row.address}`, {
-      Pool: (row) => row.pool,
+    table(rows, (row) => `${row.quota} ${row.principal} ${row.address}`, {
+      Quota: (row) => row.quota,
       Principal: (row) => row.principal || (row.address ? `No token, at ${row.address}` : "All clients"),
-      Used: ({ pool, used, limit }) => {
-        const format = pool.endsWith("-bytes") ? bytes : number;
+      Used: ({ quota, used, limit }) => {
+        const format = quota.endsWith("-bytes") ? bytes : number;
         return meter(used / (limit || 1), `${format(used)} of ${format(limit)}`);
       },
     }) ?? empty("No principal with such a name uses anything."),
-    hint(`At node ${node}. A principal may take at most as much of each pool as remains for the others.`),
+    hint(`At node ${node}. A principal may take at most as much of each quota as remains for the others.`),
   ];
 }
 

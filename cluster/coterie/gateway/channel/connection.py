@@ -130,7 +130,7 @@ class Channel:
         self._is_almost_full = False
         # It has stopped reading ahead because of a limit.
         self._is_full = False
-        # Its part of the pool of all queues.
+        # Its part of the quota of all queues.
         self._counted = EVERYBODY, 0
         self._bodies_bytes = 0
         # The operations that count for `OPERATIONS_MAX`: all but renewals and releases.
@@ -235,10 +235,10 @@ class Channel:
         size = self._queued_bytes if self._queued_bytes > UNCOUNTED_BYTES else 0
         owner, before = self._counted
         if size != before:
-            pool, self._counted = self._context.admission.queued, (self.owner, size)
-            pool.add(owner, -before)
-            pool.add(self.owner, size)
-            used, limit = pool.used.get(self.owner, 0), pool.limit_of(self.owner)
+            quota, self._counted = self._context.admission.queued, (self.owner, size)
+            quota.add(owner, -before)
+            quota.add(self.owner, size)
+            used, limit = quota.used.get(self.owner, 0), quota.limit_of(self.owner)
             self._is_almost_full = size > 0 and used > limit // 2
             self._queued_bytes_max = _QUEUED_BYTES_MAX if used < limit else 2 * UNCOUNTED_BYTES
 
@@ -358,7 +358,7 @@ class Channel:
             return _QUEUES_FULL
         if type(exchange.route) is Stream:
             if len(self._watches) >= WATCHES_MAX:
-                context.hub.pool.refused += 1
+                context.hub.quota.refused += 1
                 context.node.refusals.add_at_node("watches of one channel", WATCHES_MAX)
                 return _TOO_MANY_WATCHES
             self._watches.add(exchange.id)

@@ -27,7 +27,7 @@ from coterie.gateway.lanes import refusal
 from coterie.gateway.replies import Problem
 from coterie.machine.kernel.events import Event, EventLog
 from coterie.node.api import NodeApi
-from coterie.shares import EVERYBODY, FairPool
+from coterie.shares import EVERYBODY, FairQuota
 
 NOTIFY_EVERY_S: Final = 0.005
 """Minimum time between two examinations of new entries."""
@@ -139,7 +139,7 @@ class Hub:
     Attributes:
         seen: position of the last entry that was examined.
         is_closing: refuse new watchers, and end the streams.
-        pool: the number of watchers by owner.
+        quota: the number of watchers by owner.
         too_slow: number of watchers that did not read.
     """
 
@@ -148,7 +148,7 @@ class Hub:
     ) -> None:
         self._node = node
         self._loop = loop
-        self.pool = FairPool(watchers_max)
+        self.quota = FairQuota(watchers_max)
         self._watchers: SubscriberIndex[Watcher] = SubscriberIndex()
         self._entries: deque[EntryEvents] = deque(maxlen=ENTRIES_KEPT)
         self._unsubscribe = node.on_applied(self._on_applied)
@@ -177,8 +177,8 @@ class Hub:
         """
         if self.is_closing:
             raise Problem("shutting_down", "this node is shutting down; watch another one")
-        if not self.pool.take(owner):
-            raise refusal(self._node, self.pool, owner, "watchers")
+        if not self.quota.take(owner):
+            raise refusal(self._node, self.quota, owner, "watchers")
         self._dispatch()
         watcher = Watcher(self, wanted, self.seen if after is None else after, owner)
         self._watchers.enter(watcher, wanted)
@@ -187,7 +187,7 @@ class Hub:
     def leave(self, watcher: Watcher) -> None:
         """Remove a watcher."""
         self._watchers.leave(watcher)
-        self.pool.add(watcher.owner, -1)
+        self.quota.add(watcher.owner, -1)
         if not self._watchers:
             self._entries.clear()
 

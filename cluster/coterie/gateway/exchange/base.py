@@ -30,7 +30,7 @@ from coterie.gateway.operations.route import (
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
 from coterie.net.http import HttpConnection
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
-from coterie.shares import FairPool, is_stranger
+from coterie.shares import FairQuota, is_stranger
 
 LARGE_BYTES: Final = 2 * 1024
 """With access control, the bytes of larger requests count for their owner."""
@@ -95,8 +95,8 @@ class Exchange(msgspec.Struct, eq=False):
     is_abandoned: bool = False
     # Its rights are checked.
     _is_guarded: bool = False
-    # Its parts of the pools of its owner.
-    _lane: FairPool | None = None
+    # Its parts of the quotas of its owner.
+    _lane: FairQuota | None = None
     _bytes: tuple[str, int] | None = None
     _task: asyncio.Task[None] | None = None
     # For the audit log.
@@ -107,10 +107,10 @@ class Exchange(msgspec.Struct, eq=False):
 
     def count_bytes(self, size: int) -> None:
         """Count the memory of a large request until it ends, or raise a Problem."""
-        pool = self.context.admission.bytes
+        quota = self.context.admission.bytes
         owner, counted = self._bytes or (self.owner, 0)
-        if not pool.take(owner, size):
-            raise refusal(self.context.node, pool, owner, "bytes of requests in progress")
+        if not quota.take(owner, size):
+            raise refusal(self.context.node, quota, owner, "bytes of requests in progress")
         self._bytes = owner, counted + size
 
     def start_in_time(self, message: object) -> None:
@@ -184,10 +184,10 @@ class Exchange(msgspec.Struct, eq=False):
         return 1
 
     def _enter(self, lane: Lane) -> None:
-        pool = self.context.admission.lanes[lane]
-        if not pool.take(self.owner):
-            raise refusal(self.context.node, pool, self.owner, lane.contents)
-        self._lane = pool
+        quota = self.context.admission.lanes[lane]
+        if not quota.take(self.owner):
+            raise refusal(self.context.node, quota, self.owner, lane.contents)
+        self._lane = quota
 
     def _when_current(self, on_ready: OnReply) -> None:
         """Call back when the local state reflects every write that was acknowledged until now."""
@@ -304,7 +304,7 @@ class Exchange(msgspec.Struct, eq=False):
             self._lane = None
 
     def _count(self, status: int, index: int | None = None) -> None:
-        """Count the request as ended, in its pools, the metrics and the logs."""
+        """Count the request as ended, in its quotas, the metrics and the logs."""
         route, context = self.route, self.context
         self.leave_lane()
         if self._bytes is not None:

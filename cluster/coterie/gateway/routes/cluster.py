@@ -41,7 +41,7 @@ from coterie.wire.frames import MembersRequest
 def cluster_view(node: NodeApi, may_read: MayRead | None = None) -> ClusterView:
     """Return the cluster as this node sees it, without warnings; see `memory_use` for its names."""
     status = node.status()
-    use = memory_use(node.machine, status.pool, node.now_ms(), may_read)
+    use = memory_use(node.machine, status.quota, node.now_ms(), may_read)
     return replace(msgspec.convert(status, ClusterView, from_attributes=True), memory_use=use)
 
 

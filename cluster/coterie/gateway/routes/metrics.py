@@ -30,7 +30,7 @@ from coterie.telemetry.log_queue import LogQueue
 from coterie.telemetry.metrics import MetricValue
 
 _SHARES_MAX = 10
-"""Principals of each pool that have their own series."""
+"""Principals of each quota that have their own series."""
 
 _WARNINGS_MAX = 100
 """Objects with the same problem that have a series."""
@@ -221,7 +221,7 @@ def gateway_metrics(
     yield _counter(
         "coterie_http_connections_refused",
         "Connections refused because of the limit.",
-        connections.refused + connections.pool.refused,
+        connections.refused + connections.quota.refused,
     )
     yield _counter(
         "coterie_http_connections_evicted",
@@ -231,7 +231,7 @@ def gateway_metrics(
     yield MetricValue(
         "coterie_buffered_request_bytes",
         "Memory of incomplete requests on all ports.",
-        sum(buffers.pool.total for buffers in received),
+        sum(buffers.quota.total for buffers in received),
     )
     yield _counter(
         "coterie_buffered_requests_evicted",
@@ -241,7 +241,7 @@ def gateway_metrics(
     yield MetricValue(
         "coterie_unsent_bytes",
         "Memory of responses that their clients have not read.",
-        sum(buffers.pool.total for buffers in unsent),
+        sum(buffers.quota.total for buffers in unsent),
     )
     yield _counter(
         "coterie_unsent_evicted",
@@ -252,7 +252,7 @@ def gateway_metrics(
     yield _counter(
         "coterie_http_watchers_refused",
         "Streams of events refused because of the limit.",
-        hub.pool.refused,
+        hub.quota.refused,
     )
     yield _counter(
         "coterie_http_watchers_cut",
@@ -262,31 +262,31 @@ def gateway_metrics(
 
 
 def share_metrics(usage: Usage) -> Iterator[MetricValue]:
-    """Yield the use of each pool, and the shares of the principals that use the most."""
-    pools = usage.pools()
+    """Yield the use of each quota, and the shares of the principals that use the most."""
+    quotas = usage.quotas()
     for name, meaning, value_of in (
-        ("coterie_shared_limit", "Size of a pool that clients share.", attrgetter("limit")),
-        ("coterie_shared_used", "Use of a pool by all clients.", attrgetter("total")),
+        ("coterie_shared_limit", "Size of a quota that clients share.", attrgetter("limit")),
+        ("coterie_shared_used", "Use of a quota by all clients.", attrgetter("total")),
         ("coterie_shared_anonymous", "Use by clients without a token.", attrgetter("of_strangers")),
     ):
-        for pool in pools:
-            yield MetricValue(name, meaning, value_of(pools[pool]), {"pool": pool})
+        for quota in quotas:
+            yield MetricValue(name, meaning, value_of(quotas[quota]), {"quota": quota})
     shares = [share for share in usage.largest(_SHARES_MAX) if share.principal]
     for name, meaning, value_of in (
         (
             "coterie_principal_used",
-            "Use of a pool by one of its largest users.",
+            "Use of a quota by one of its largest users.",
             attrgetter("used"),
         ),
         (
             "coterie_principal_limit",
-            "How much of a pool a principal may use now.",
+            "How much of a quota a principal may use now.",
             attrgetter("limit"),
         ),
     ):
         yield MetricValue(name, meaning, None)
         for share in shares:
-            labels = {"pool": share.pool, "principal": share.principal}
+            labels = {"quota": share.quota, "principal": share.principal}
             yield MetricValue(name, meaning, value_of(share), labels)
 
 

@@ -197,14 +197,14 @@ class Core:
         if (
             not command.adds
             or principal is None
-            or accounts.has_ample_room(principal, accounts.pool)
+            or accounts.has_ample_room(principal, accounts.quota)
         ):
             return None
         # Each command of a plain batch is checked by itself.
         if self.is_repeat(command) or (type(command) is Batch and not command.atomic):
             return None
         self.budget.left -= 3
-        return accounts.refusal(principal, command, accounts.pool)
+        return accounts.refusal(principal, command, accounts.quota)
 
     def is_repeat(self, command: Command) -> bool:
         """Return whether a command is for a hold that exists or has ended, so that it adds nothing."""
@@ -214,10 +214,10 @@ class Core:
 
     def no_room(self, kind: str, number: int, principal: str | None) -> Refusal | None:
         """Return the refusal if a principal has no memory for objects that no `Command.adds` declares."""
-        if principal is None or self.accounts.has_ample_room(principal, self.accounts.pool):
+        if principal is None or self.accounts.has_ample_room(principal, self.accounts.quota):
             return None
         more = number * OBJECT_BYTES[kind]
-        return self.accounts.refusal_to_add(principal, kind, more, self.accounts.pool)
+        return self.accounts.refusal_to_add(principal, kind, more, self.accounts.quota)
 
     # Sessions.
 

@@ -68,14 +68,14 @@ class LogEntry(msgspec.Struct, frozen=True):
         now_ms: cluster time in ms. The state machine uses the maximum of it and its own time.
         wall_ms: wall clock of the leader in ms since 1970, for schedules and dates.
         groups: requests by origin, in the order the leader received them.
-        memory_pool: bytes for the state; 0 if there is no limit. See `accounts.py`.
+        memory_quota: bytes for the state; 0 if there is no limit. See `accounts.py`.
         key_min_age_ms: the leader's setting for the minimum age of Idempotency-Keys. See `keys.py`.
     """
 
     now_ms: int
     wall_ms: int
     groups: tuple[Group, ...] = ()
-    memory_pool: int = 0
+    memory_quota: int = 0
     key_min_age_ms: int = KEY_MIN_AGE_MS
 
 

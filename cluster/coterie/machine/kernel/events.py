@@ -73,14 +73,14 @@ class EventLog:
         self._kept = self._bytes = 0
         self.first = 0
 
-    def add(self, index: int, events: list[Event], pool: int = 0) -> None:
+    def add(self, index: int, events: list[Event], quota: int = 0) -> None:
         """Add the events of an entry.
 
         Args:
-            pool: the memory for the state; 0 if there is no limit.
+            quota: the memory for the state; 0 if there is no limit.
         """
-        size = _memory(events) if pool else 0
-        most = max(pool // limits.EVENTS_PART, limits.EVENT_BYTES_MIN)
+        size = _memory(events) if quota else 0
+        most = max(quota // limits.EVENTS_PART, limits.EVENT_BYTES_MIN)
         self._entries.append((index, events, size))
         self._kept += len(events)
         self._bytes += size

@@ -206,15 +206,15 @@ class RequestMemory:
             del self._waiting_keys[parked.key]
 
     def make_room(
-        self, key: str, command: Command, now_ms: int, pool: int, age_ms: int
+        self, key: str, command: Command, now_ms: int, quota: int, age_ms: int
     ) -> KeysFull | None:
         """Drop old keys if a new one needs their room; return the refusal if they are too young.
 
         Args:
-            pool: the memory for the state, of which each table gets a part; 0 if there is no limit.
+            quota: the memory for the state, of which each table gets a part; 0 if there is no limit.
             age_ms: the minimum age of the keys of users.
         """
-        parts, table = parts_of(pool), self.table_of(key)
+        parts, table = parts_of(quota), self.table_of(key)
         size = parts.slots if table is self.slots else parts.keys
         if table.memory * _CROWDED_PART < size:
             return None  # Most requests end here.
@@ -237,14 +237,14 @@ class RequestMemory:
             Key(name, fingerprint, now_ms, index, stored, number, size_of(stored), timeout_ms)
         )
 
-    def forget_key(self, now_ms: int, pool: int) -> bool:
+    def forget_key(self, now_ms: int, quota: int) -> bool:
         """Drop an expired key or slot, or an outcome that is not needed. Return False if there is none."""
         keys, slots = self.keys, self.slots
         if keys.expire(now_ms - limits.IDEMPOTENCY_KEY_MS) or slots.expire(now_ms - limits.SLOT_MS):
             return True
         if (
             not slots.can_drop_outcome(now_ms)
-            or slots.memory * _CROWDED_PART < parts_of(pool).slots
+            or slots.memory * _CROWDED_PART < parts_of(quota).slots
         ):
             return False
         self._budget.spend(ACTION // 2)

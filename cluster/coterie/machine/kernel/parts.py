@@ -1,4 +1,4 @@
-"""The parts of the *pool*, which is the memory for the state. They add up to it, so none can push out another.
+"""The parts of the memory *quota*, which is the memory for the state. They add up to it, so none can push out another.
 
 Finished jobs have no part of their own. They use the room that objects leave, and are dropped when it is needed.
 """
@@ -41,10 +41,10 @@ class Parts(NamedTuple):
         return self.data + self.small + self.reserve
 
 
-def parts_of(pool: int) -> Parts:
-    """Divide a pool of this many bytes; 0: there is no limit."""
+def parts_of(quota: int) -> Parts:
+    """Divide a quota of this many bytes; 0: there is no limit."""
     return _divide(
-        pool or _UNLIMITED,
+        quota or _UNLIMITED,
         limits.KEYS_MEMORY_MAX,
         limits.FINISHED_BYTES_MAX,
         limits.UNPACKED_JOBS_MAX,
@@ -52,14 +52,14 @@ def parts_of(pool: int) -> Parts:
 
 
 @lru_cache(maxsize=4)
-def _divide(pool: int, keys_max: int, finished_max: int, unpacked_max: int) -> Parts:
-    reserve, errors = pool // limits.RESERVE_PART, pool // limits.ERRORS_PART
-    keys = min(pool // limits.KEYS_PART, keys_max)
+def _divide(quota: int, keys_max: int, finished_max: int, unpacked_max: int) -> Parts:
+    reserve, errors = quota // limits.RESERVE_PART, quota // limits.ERRORS_PART
+    keys = min(quota // limits.KEYS_PART, keys_max)
     slots = min(keys, limits.SLOTS_MEMORY_MAX)
-    finished = min(pool // limits.FINISHED_PART, finished_max)
-    unpacked = min(pool // limits.UNPACKED_PART, unpacked_max * limits.UNPACKED_JOB_BYTES)
-    others = pool // limits.SMALL_PART, reserve, errors, keys, slots, unpacked
-    return Parts(pool - sum(others), *others, finished)
+    finished = min(quota // limits.FINISHED_PART, finished_max)
+    unpacked = min(quota // limits.UNPACKED_PART, unpacked_max * limits.UNPACKED_JOB_BYTES)
+    others = quota // limits.SMALL_PART, reserve, errors, keys, slots, unpacked
+    return Parts(quota - sum(others), *others, finished)
 
 
 def parts_of_ceiling(size: int) -> Parts:

@@ -713,7 +713,7 @@ class Jobs(WallTimePrimitive):
             tube is not None and (tube.settings.rate is not None or tube.principal != core.limited)
         ):
             return None
-        return core.accounts.refusal_to_add(core.limited, "tubes", RATE_BYTES, core.accounts.pool)
+        return core.accounts.refusal_to_add(core.limited, "tubes", RATE_BYTES, core.accounts.quota)
 
     def _growth(self, commands: Sequence[PutJob], principal: str) -> int:
         tubes, total, grouped, shapes = self.store.tubes, 0, {}, set()

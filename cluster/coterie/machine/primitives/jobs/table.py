@@ -1,7 +1,7 @@
 """All jobs by id. In a backlog, a job that waits is not an object, but a record of bytes: it is *packed*.
 
 Reading a packed job creates a copy. `JobStore.dequeue` makes that copy the job again, so **change a job only after that
-call**. Packing costs time, so waiting jobs stay objects while they fit into their part of the pool (`Parts.unpacked`).
+call**. Packing costs time, so waiting jobs stay objects while they fit into their part of the quota (`Parts.unpacked`).
 Clients see no difference: a job that can be packed always counts as if it were.
 """
 
@@ -88,8 +88,8 @@ class JobTable(Mapping[int, Job]):
         self.objects: dict[int, Job] = {}
         self.records = Records()
         self.unpackable = 0
-        # The number of jobs for which a pool of this size has room as objects.
-        self._pool, self._room = -1, 0
+        # The number of jobs for which a quota of this size has room as objects.
+        self._quota, self._room = -1, 0
         # One command reads its job several times.
         self._last_read: Job | None = None
 
@@ -115,8 +115,8 @@ class JobTable(Mapping[int, Job]):
 
     def pack(self, job: Job) -> None:
         """Replace a job that has just entered its queue by a record, unless there is room for it as an object."""
-        if (pool := self._core.accounts.pool) != self._pool:
-            self._pool, self._room = pool, parts_of(pool).unpacked // limits.UNPACKED_JOB_BYTES
+        if (quota := self._core.accounts.quota) != self._quota:
+            self._quota, self._room = quota, parts_of(quota).unpacked // limits.UNPACKED_JOB_BYTES
         wanted = len(self.objects) + job.tube.queues[job.state].size // _QUEUE_PART
         if wanted - self.unpackable > self._room and job.is_packable:
             self._pack(job)

@@ -22,9 +22,9 @@ LENGTHS_MS: Final = (0, 1_000, 60_000)
 GRANTS_KEPT_MAX: Final = 20_000
 """Number of grants in each class."""
 
-_SMALL_POOL: Final = 64 << 20
-_LARGE_POOL: Final = 400 << 20
-"""Between these sizes, the history grows with the pool, from about 3 to 20 MB."""
+_SMALL_QUOTA: Final = 64 << 20
+_LARGE_QUOTA: Final = 400 << 20
+"""Between these sizes, the history grows with the quota, from about 3 to 20 MB."""
 
 Row: TypeAlias = tuple[int, str, int, int, str, str | None, bool, str | None, GrantEnd | None]
 """Token, name, wall time of start and end, session, its name, shared, note, and how it ended.
@@ -47,15 +47,15 @@ class GrantHistory:
     def __iter__(self) -> Iterator[Row]:
         return filter(None, chain(*self._classes))
 
-    def add(self, row: Row, held_ms: int, size: int = 0, pool: int = 0) -> None:
+    def add(self, row: Row, held_ms: int, size: int = 0, quota: int = 0) -> None:
         """Add a grant, and forget the oldest one of its class if that is full.
 
         Args:
             size: bytes of its texts. It takes a further place for each 128, which limits the memory.
-            pool: the memory for the state; 0 if there is no limit. With a small one, each grant takes several places.
+            quota: the memory for the state; 0 if there is no limit. With a small one, each grant takes several places.
         """
         rows = self._classes[bisect_right(LENGTHS_MS, held_ms) - 1]
-        places = (1 + size // 128) * (1 + _LARGE_POOL // max(pool, _SMALL_POOL) if pool else 1)
+        places = (1 + size // 128) * (1 + _LARGE_QUOTA // max(quota, _SMALL_QUOTA) if quota else 1)
         if places > 1:
             rows += [None] * (places - 1)
         rows.append(row)

@@ -145,7 +145,7 @@ class LockTable:
             session.count_note(KIND, grant.note, -1)
         size = text_bytes(lock.name, session.name, grant.note)
         held_ms = core.now_ms - grant.since_ms
-        self.history.add(row, held_ms, size, core.accounts.pool)
+        self.history.add(row, held_ms, size, core.accounts.quota)
         core.tallies.held[KIND].add(held_ms)
 
     def row(

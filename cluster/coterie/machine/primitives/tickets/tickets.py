@@ -578,7 +578,7 @@ class Tickets(Primitive):
         """
         accounts, before = self._core.accounts, ticket_bytes(None, (), ticket.previous_issues)
         while (more := ticket_bytes(None, (), previous) - before) > 0:
-            if accounts.refusal_to_add(principal, "tickets", more, accounts.pool) is None:
+            if accounts.refusal_to_add(principal, "tickets", more, accounts.quota) is None:
                 break
             previous = previous[1:]
         return previous
