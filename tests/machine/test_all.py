@@ -222,9 +222,9 @@ class Invariants:
         theirs = [place for primitive in machine.primitives for place in primitive.entries()]
         owned = [place for place in theirs if place.session is not None]
         assert sorted(map(id, mine)) == sorted(map(id, owned))
-        assert machine.core.parked == sum(len(place.parked) for place in theirs)
+        assert machine.core.parked == sum(len(place.waits) for place in theirs)
         for place in theirs:
-            assert place.parked
+            assert place.waits
             assert machine.core.position(place) >= 0
 
     def of_revisions(self, machine: Machine) -> None:

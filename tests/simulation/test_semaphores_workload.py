@@ -80,8 +80,8 @@ def test_units_that_outlive_their_session_are_detected(monkeypatch: pytest.Monke
 def test_a_grant_without_an_outcome_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     def grant(core: Core, entry: Any, _: Any) -> None:
         core.sessions.get(entry.session).remove_wait(entry)  # type: ignore[union-attr]
-        for parked in entry.parked.values():
-            core._unpark(parked)
+        for wait in entry.waits.values():
+            core._unpark(wait)
 
     monkeypatch.setattr(Core, "grant", grant)
     bench = Bench()

@@ -20,7 +20,7 @@ from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.outcomes import size_of
 from coterie.machine.kernel.primitive import Check, Handler
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 
 
 class Batches:
@@ -48,7 +48,7 @@ class Batches:
 
         def execute_one(single: Command) -> Outcome:
             outcome = core.no_room_for(single) or self._handlers[type(single)](single, request_id)
-            assert not isinstance(outcome, Parked), "a command of a batch waits"
+            assert not isinstance(outcome, Wait), "a command of a batch waits"
             return outcome
 
         if not command.atomic:

@@ -54,7 +54,7 @@ from coterie.machine.kernel.primitive import (
 )
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Session
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 
 Acquire: TypeAlias = AcquireLock | AcquireLocks | AcquireSemaphore | ClaimTicket
 Release: TypeAlias = ReleaseLock | ReleaseLocks | ReleaseSemaphore | ReleaseTicket
@@ -137,7 +137,7 @@ class Holds(Primitive):
         grant = self._refreshers[type(hold.grant)](hold.grant)
         return HoldEnded(hold.number) if grant is None else replace(grant, hold=hold.number)
 
-    def _acquire(self, handler: Handler, command: Acquire, request: RequestId) -> Outcome | Parked:
+    def _acquire(self, handler: Handler, command: Acquire, request: RequestId) -> Outcome | Wait:
         core, number = self._core, command.hold
         if (known := self.state(command, core.now_ms)) is not None:
             core.budget.spend(3 * command.size + size_of(known) // BYTES_PER_STEP)
@@ -149,14 +149,14 @@ class Holds(Primitive):
         holds = session.ensure_holds()
         holds.use(number)
         hold = Hold(number, command.kind, _name_in(command), _fingerprint(command))
-        if isinstance(outcome, Parked):
+        if isinstance(outcome, Wait):
             hold.wait, outcome.hold = outcome, number
             holds.add(hold)
             return self._state_of(session, hold, core.now_ms)
         holds.decide(hold, outcome)
         return outcome if hold.grant is None else replace(outcome, hold=number)
 
-    def _release(self, command: Release, request: RequestId) -> Outcome | Parked:
+    def _release(self, command: Release, request: RequestId) -> Outcome | Wait:
         core, number = self._core, command.hold
         if number is None:
             return self._releases[type(command)](command, request)
@@ -177,7 +177,7 @@ class Holds(Primitive):
 
     def _release_grants(
         self, command: Release, request: RequestId, session: Session, hold: Hold
-    ) -> Outcome | Parked:
+    ) -> Outcome | Wait:
         revoked = session.revoked is not None and not session.revoked.keys().isdisjoint(hold.tokens)
         after_ms = command.after_ms if type(command) is ReleaseLock else 0
         releases = releases_by_token(hold.grant, after_ms)
@@ -225,7 +225,7 @@ def releases_by_token(
     return []
 
 
-def _released(command: Release, outcomes: list[Outcome | Parked], *, revoked: bool) -> Outcome:
+def _released(command: Release, outcomes: list[Outcome | Wait], *, revoked: bool) -> Outcome:
     """Return the outcome of a release by number, given those for its tokens."""
     match command:
         case ReleaseLock():

@@ -23,7 +23,7 @@ from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.outcomes import size_of
 from coterie.machine.kernel.primitive import Handler, Refresh
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 from coterie.machine.revocations import Revocations
 
 
@@ -49,7 +49,7 @@ class Repeats:
 
     def answer(
         self, command: Command, request_id: RequestId, first: Outcome, age_ms: int
-    ) -> Outcome | Parked:
+    ) -> Outcome | Wait:
         """Return the outcome of a repeat. Only that of a revocation can wait.
 
         Args:

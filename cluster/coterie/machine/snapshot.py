@@ -42,7 +42,7 @@ from coterie.machine.kernel.outcomes import OriginOutcomes, size_of
 from coterie.machine.kernel.primitive import Layout, Record, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.kernel.sessions import Session
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 
 VERSION = 4
 
@@ -175,7 +175,7 @@ _SESSION = Layout(
         "accounts",
     ),
 )
-_WAIT = Layout(_WaitRecord, Parked, derived=("entry", "requests"))
+_WAIT = Layout(_WaitRecord, Wait, derived=("entry", "requests"))
 _ORIGIN = Layout(_OriginRecord, OriginOutcomes, derived=("by_seq", "undelivered"))
 _REQUEST = Layout(_BacklogRecord, LogRequest)
 _KEY = Layout(_KeyRecord, Key, derived=("size",))
@@ -249,24 +249,24 @@ def _ending(core: Core) -> WeightedRows:
         yield 1, [session.id, session.has_expired, session.remains_until_ms]
 
 
-def _parked(core: Core) -> Iterator[Parked]:
+def _all_waits(core: Core) -> Iterator[Wait]:
     for primitive in core.primitives.values():
         for entry in primitive.entries():
-            yield from entry.parked.values()
+            yield from entry.waits.values()
 
 
 def _waits(core: Core) -> WeightedRows:
-    for parked in _parked(core):
-        if parked.hold and (session := core.sessions.owner(parked.entry.session or "")) is not None:
-            exists = session.holds is not None and parked.hold in session.holds.by_number
+    for wait in _all_waits(core):
+        if wait.hold and (session := core.sessions.owner(wait.entry.session or "")) is not None:
+            exists = session.holds is not None and wait.hold in session.holds.by_number
             check_reference(exists, "the hold of a wait")
-        yield 1, _WAIT.dump(parked, arrival=parked.entry.arrival)
+        yield 1, _WAIT.dump(wait, arrival=wait.entry.arrival)
 
 
 def _waiting_requests(core: Core) -> WeightedRows:
-    for parked in _parked(core):
-        for request_id in parked.requests:
-            yield 1, [parked.order, *msgspec.structs.astuple(request_id)]
+    for wait in _all_waits(core):
+        for request_id in wait.requests:
+            yield 1, [wait.order, *msgspec.structs.astuple(request_id)]
 
 
 def _origins(core: Core) -> WeightedRows:
@@ -275,10 +275,10 @@ def _origins(core: Core) -> WeightedRows:
 
 
 def _answers(core: Core, level: int) -> WeightedRows:
-    waiting = {request for parked in _parked(core) for request in parked.requests}
+    waiting = {request for wait in _all_waits(core) for request in wait.requests}
     for node, answers in core.requests.origins.items():
         for seq, answer in answers.by_seq.items():
-            if isinstance(answer, Parked):
+            if isinstance(answer, Wait):
                 request = RequestId(node, answers.boot, seq)
                 check_reference(request in waiting, "the queue entry of a waiting request")
                 yield 1, [node, seq, None]
@@ -433,24 +433,24 @@ def _load_ending(core: Core, reader: _Reader, restoring: Restoring) -> None:
         core.end_later(session)
 
 
-def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, Parked]:
-    waits: dict[int, Parked] = {}
+def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, Wait]:
+    waits: dict[int, Wait] = {}
     for record in reader.records("waits", _WaitRecord):
         entry = restoring.entries[record.arrival]
-        parked = _WAIT.load(record, entry=entry)
-        entry.parked[record.order] = parked
-        waits[record.order] = parked
-        if parked.hold and (session := core.sessions.owner(entry.session or "")) is not None:
-            session.ensure_holds().by_number[parked.hold].wait = parked
-        core.requests.hold_key(parked)
-        core.accounts.add(parked)
-        core.timers_of(parked).arm(WAIT_ENDS, parked.order, parked)
+        wait = _WAIT.load(record, entry=entry)
+        entry.waits[record.order] = wait
+        waits[record.order] = wait
+        if wait.hold and (session := core.sessions.owner(entry.session or "")) is not None:
+            session.ensure_holds().by_number[wait.hold].wait = wait
+        core.requests.hold_key(wait)
+        core.accounts.add(wait)
+        core.timers_of(wait).arm(WAIT_ENDS, wait.order, wait)
     core.parked = len(waits)
     return waits
 
 
-def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> None:
-    waiting: dict[RequestId, Parked] = {}
+def _load_requests(core: Core, reader: _Reader, waits: dict[int, Wait]) -> None:
+    waiting: dict[RequestId, Wait] = {}
     for request in reader.records("asked", _WaitingRequestRecord):
         request_id = RequestId(request.node, request.boot, request.seq)
         waiting[request_id] = waits[request.order]

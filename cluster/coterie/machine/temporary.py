@@ -19,7 +19,7 @@ from coterie.api.tickets import ClaimTicket
 from coterie.machine.kernel.core import TEMPORARY, Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Handler, Primitive
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 
 Acquire: TypeAlias = AcquireLock | AcquireSemaphore | ClaimTicket
 
@@ -48,7 +48,7 @@ class TemporarySessions(Primitive):
         if session is not None and not session.size and not session.revoked:
             self._core.end(session, "closed")
 
-    def _acquire(self, handler: Handler, command: Acquire, request: RequestId) -> Outcome | Parked:
+    def _acquire(self, handler: Handler, command: Acquire, request: RequestId) -> Outcome | Wait:
         if command.ttl_ms is None:
             return handler(command, request)
         core = self._core
@@ -62,7 +62,7 @@ class TemporarySessions(Primitive):
         if isinstance(outcome, Refusal):
             core.sessions.remove(session)
             return outcome
-        if isinstance(outcome, Parked):
+        if isinstance(outcome, Wait):
             session.is_opening = True
             session.renew(outcome.deadline_ms)
         core.events.insert(first_event, core.start(session))

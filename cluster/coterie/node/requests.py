@@ -23,7 +23,7 @@ from coterie.api.schema.base import (
 )
 from coterie.api.sessions import KeepAlive, KeepAliveMany, SessionRenewed, SessionsRenewed
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 from coterie.machine.undo import undo
 from coterie.node.batcher import BYTES_LARGE, WORK_LARGE
 from coterie.node.capacity import Capacity
@@ -174,7 +174,7 @@ class Requests:
         self._new: list[int] = []
         self._renewals = Renewals(self._accept)
         self._is_checking_loss = False
-        # Parked requests of disconnected clients whose outcome is not certain yet.
+        # Wait requests of disconnected clients whose outcome is not certain yet.
         self._abandoned: dict[int, PendingRequest] = {}
         # Outcomes of closes and deletions whose clean-up is still pending.
         self._closing: dict[int, Outcome] = {}
@@ -611,7 +611,7 @@ class Requests:
             self._abandoned.pop(seq, None)
 
         wait = self._replica.machine.requests.answer(RequestId(*self._replica.origin, seq))
-        if type(wait) is Parked:
+        if type(wait) is Wait:
             self.issue(Abandon(seq), forget, wait.principal)
         else:
             self.issue(Abandon(seq), forget)

@@ -29,7 +29,7 @@ class NewOutcome(NamedTuple):
     outcome: Outcome
 
 
-class Parked(NamedTuple):
+class Wait(NamedTuple):
     """A request that started to wait in an entry."""
 
     request: RequestId
@@ -62,7 +62,7 @@ class Entry:
     now_ms: int
     now_us: int
     fresh: list[NewOutcome]
-    queued: list[Parked]
+    queued: list[Wait]
     left: list[RequestId]
     gone: frozenset[str]
     expired: frozenset[str]

@@ -21,7 +21,7 @@ from coterie.api.semaphores import SemaphoreTooSmall
 from coterie.api.tickets import ClaimTicket, TicketClaimed
 from coterie.machine.holds import Acquire, Release
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 from jepsen.simulation.checker import Checker, Complain, Entry
 
 LAW = "no barging"
@@ -98,7 +98,7 @@ class Fairness(Checker):
     def _add_request(self, entry: Entry, request: RequestId, new: Contender) -> None:
         """A repeat with a key joins the wait of the first request, which may have ended in this entry."""
         new.wait = entry.machine.requests.answer(request)
-        if type(new.wait) is Parked:
+        if type(new.wait) is Wait:
             joined = (one for one in self._ever_queued.values() if one.wait is new.wait)
         else:
             joined = (one for one in self._requests.values() if one.command == new.command)

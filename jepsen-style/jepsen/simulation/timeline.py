@@ -41,11 +41,11 @@ from coterie.api.tasks import Work, Worked
 from coterie.api.tickets import TicketClaimed
 from coterie.errors import CoterieError
 from coterie.machine.kernel.entry import LogEntry, RequestId, RequestOutcome
-from coterie.machine.kernel.waits import Parked as StandingRequest
+from coterie.machine.kernel.waits import Wait as StandingRequest
 from coterie.machine.machine import Machine
 from coterie.wire import batch as wire_batch
 from coterie.wire import commands
-from jepsen.simulation.checker import Checker, Complain, Entry, NewOutcome, Parked
+from jepsen.simulation.checker import Checker, Complain, Entry, NewOutcome, Wait
 from jepsen.simulation.fairness import Fairness
 from jepsen.simulation.invariants import Violation
 
@@ -387,7 +387,7 @@ class Timeline:
         if running != counted:
             self._complain("accounts are exact", f"{running} instead of {counted} at {index}")
 
-    def _close_by_force(self, queued: list[Parked], fresh: list[NewOutcome]) -> set[str]:
+    def _close_by_force(self, queued: list[Wait], fresh: list[NewOutcome]) -> set[str]:
         """End and return the sessions that were revoked by force."""
         commands = [one.command for one in queued]
         commands += [one.command for one in fresh if type(one.outcome) is RevokeStatus]
@@ -396,7 +396,7 @@ class Timeline:
 
     def _sort(
         self, index: int, answers: list[RequestOutcome]
-    ) -> tuple[list[NewOutcome], list[Parked], list[RequestId], list[tuple[RequestId, str]]]:
+    ) -> tuple[list[NewOutcome], list[Wait], list[RequestId], list[tuple[RequestId, str]]]:
         """Return new outcomes without repeats, and started and abandoned waits.
 
         Also return new requests for tasks with their sessions. Such a request renews the session
@@ -404,7 +404,7 @@ class Timeline:
         """
         working: list[tuple[RequestId, str]] = []
         fresh: list[NewOutcome] = []
-        queued: list[Parked] = []
+        queued: list[Wait] = []
         left: list[RequestId] = []
         for answer in answers:
             request, outcome = answer.request, answer.outcome
@@ -423,7 +423,7 @@ class Timeline:
                     self._parked.add(request)
                     self._waited.add(request)
                     command = self._commands.get(request)
-                    queued.append(Parked(request, command))
+                    queued.append(Wait(request, command))
                     if isinstance(command, Work) and self._began_to_wait(request):
                         working.append((request, command.session))
                 continue

@@ -16,7 +16,7 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.outcomes import RequestMemory
 from coterie.machine.kernel.sessions import Session, Sessions
 from coterie.machine.kernel.tokens import Tokens
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.rooms.rooms import Rooms
 from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced, together
@@ -141,14 +141,14 @@ def _ending_not_in_snapshots() -> Off:
 def _waits_forgotten() -> Off:
     """A request that times out gets no response; it is only removed from its queue."""
 
-    def silent(self: Core, parked: Parked) -> None:
-        self._unpark(parked)
-        for request in parked.requests:
+    def silent(self: Core, wait: Wait) -> None:
+        self._unpark(wait)
+        for request in wait.requests:
             answers = self.requests.origins.get(request.node)
             if answers is not None:
                 answers.by_seq.pop(request.seq, None)
-        self.requests.release_key(parked)
-        self._leave(parked)
+        self.requests.release_key(wait)
+        self._leave(wait)
 
     return replaced(Core, wait_ended=silent)
 

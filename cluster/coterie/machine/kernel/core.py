@@ -47,7 +47,7 @@ from coterie.machine.kernel.primitive import Grant, Primitive
 from coterie.machine.kernel.sessions import Owned, Revocation, Session, Sessions
 from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.kernel.tokens import Tokens
-from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.kernel.waits import QueueEntry, Wait
 from coterie.shares import EVERYBODY, share
 
 T = TypeVar("T")
@@ -242,8 +242,8 @@ class Core:
         """End the wait of a revoked session if it is for a lock, units or tickets. Return whether it is."""
         if entry.kind not in HELD_KINDS:
             return False
-        [parked] = entry.parked.values()
-        self.end_wait(parked, self.refusal_to_renew(session))
+        [wait] = entry.waits.values()
+        self.end_wait(wait, self.refusal_to_renew(session))
         return True
 
     def holder(self, session_id: str) -> Session:
@@ -304,7 +304,9 @@ class Core:
         kind, name, _ = owned_key
         revocation = (session.revoked or {}).get(token)
         if revocation is None:
-            revoked = RevokedGrant(kind, name, token, reason, part, False, session.number_of(token))
+            revoked = RevokedGrant(
+                kind, name, token, reason, part, False, session.hold_number_of(token)
+            )
             deadline_ms = DISARMED if kind == "session" else session.deadline_ms
             revocation = Revocation(session.id, revoked, owned_key, deadline_ms)
             self.add_revocation(session, revocation)
@@ -439,8 +441,8 @@ class Core:
         """Remove an entry that its session no longer lists, and refuse its requests."""
         self.primitives[entry.kind].leave(entry)
         expired = self.session_refusal(session.id)
-        for parked in entry.parked.values():
-            self._resolve(parked, expired)
+        for wait in entry.waits.values():
+            self._resolve(wait, expired)
 
     def _owner(self, entry: QueueEntry) -> Session:
         return self.holder(entry.session or "")
@@ -462,36 +464,36 @@ class Core:
         return None
 
     def _requests_in(self, entry: QueueEntry) -> int:
-        self.budget.spend(len(entry.parked) // ITEMS_PER_STEP)
+        self.budget.spend(len(entry.waits) // ITEMS_PER_STEP)
         return entry.request_count
 
-    def timers_of(self, parked: Parked) -> Deadlines:
+    def timers_of(self, wait: Wait) -> Deadlines:
         """Return the heap for the deadline of a wait."""
-        return self.deadlines if parked.entry.queue_count == 1 else self.bulk_deadlines
+        return self.deadlines if wait.entry.queue_count == 1 else self.bulk_deadlines
 
     def next_arrival(self) -> int:
         """Return the arrival of a new queue entry."""
         return self.arrivals + 1
 
-    def park(self, entry: QueueEntry, wait_ms: int) -> Parked:
+    def park(self, entry: QueueEntry, wait_ms: int) -> Wait:
         """Let the current request wait in a queue entry, for at most `wait_ms`.
 
         The caller has checked `refusal_to_wait`, and has added a new entry to its queue.
         """
         self.arrivals += 1
         self.parked += 1
-        parked = Parked(self.arrivals, self.now_ms + wait_ms, entry, self.principal)
-        self.accounts.add(parked)
-        if not entry.parked and entry.session is not None:
+        wait = Wait(self.arrivals, self.now_ms + wait_ms, entry, self.principal)
+        self.accounts.add(wait)
+        if not entry.waits and entry.session is not None:
             self._owner(entry).add_wait(entry)
-        entry.parked[parked.order] = parked
+        entry.waits[wait.order] = wait
         self.budget.spend(ACTION + entry.queue_count)
-        self.timers_of(parked).arm(WAIT_ENDS, parked.order, parked)
-        return parked
+        self.timers_of(wait).arm(WAIT_ENDS, wait.order, wait)
+        return wait
 
-    def queued(self, parked: Parked) -> Queued:
+    def queued(self, wait: Wait) -> Queued:
         """Return the outcome of a request that waits."""
-        return Queued(parked.entry.name, self.position(parked.entry))
+        return Queued(wait.entry.name, self.position(wait.entry))
 
     def position(self, entry: QueueEntry) -> int:
         """Return the position of an entry in its queue, from 1."""
@@ -509,9 +511,9 @@ class Core:
                 session.extend(deadline_ms)  # The timer of the wait may be late.
         self.tallies.waited[entry.kind].add(self.now_ms - entry.since_ms)
         further = -1
-        for parked in entry.parked.values():
-            self._resolve(parked, outcome)
-            further += len(parked.requests)
+        for wait in entry.waits.values():
+            self._resolve(wait, outcome)
+            further += len(wait.requests)
         if further > 0:
             self.budget.spend(further * size_of(outcome) // BYTES_PER_STEP)
             for grant in outcome.granted():
@@ -521,26 +523,26 @@ class Core:
         """Note that further requests receive a grant, so that a cancel of one does not undo it."""
         self.receivers.add(token, number, limits.REPEATED_GRANTS_MAX)
 
-    def wait_ended(self, parked: Parked) -> None:
+    def wait_ended(self, wait: Wait) -> None:
         """End a wait that timed out."""
-        self.end_wait(parked, self.primitives[parked.entry.kind].on_timeout(parked.entry))
+        self.end_wait(wait, self.primitives[wait.entry.kind].on_timeout(wait.entry))
 
-    def end_wait(self, parked: Parked, outcome: Outcome) -> None:
+    def end_wait(self, wait: Wait, outcome: Outcome) -> None:
         """End a wait without a grant. If it was the last one of its entry, remove the entry."""
-        self._resolve(parked, outcome)
-        self._leave(parked)
+        self._resolve(wait, outcome)
+        self._leave(wait)
 
-    def withdraw(self, request_id: RequestId, parked: Parked) -> None:
+    def withdraw(self, request_id: RequestId, wait: Wait) -> None:
         """Remove a request whose client is gone, and its wait if no other request shares it."""
-        del parked.requests[request_id], self.requests.waiting[request_id]
-        if not parked.requests:
-            if parked.entry.has_effect:
+        del wait.requests[request_id], self.requests.waiting[request_id]
+        if not wait.requests:
+            if wait.entry.has_effect:
                 # Its Idempotency-Key keeps an outcome.
-                self.wait_ended(parked)
+                self.wait_ended(wait)
                 return
-            self._unpark(parked)
-            self.requests.release_key(parked)
-            self._leave(parked)
+            self._unpark(wait)
+            self.requests.release_key(wait)
+            self._leave(wait)
 
     def _withdraw_former(self, node: str) -> None:
         requests = self.requests
@@ -550,10 +552,10 @@ class Core:
             self.budget.spend(ACTION // 2)
             self.withdraw(former, requests.waiting[former])
 
-    def _leave(self, parked: Parked) -> None:
-        entry = parked.entry
-        del entry.parked[parked.order]
-        if not entry.parked:
+    def _leave(self, wait: Wait) -> None:
+        entry = wait.entry
+        del entry.waits[wait.order]
+        if not entry.waits:
             if entry.session is not None:
                 session = self._owner(entry)
                 session.remove_wait(entry)
@@ -565,18 +567,18 @@ class Core:
                     self.tallies.add_refusal(entry.kind, name, self.now_ms, waited_ms)
             self.primitives[entry.kind].leave(entry)
 
-    def _resolve(self, parked: Parked, outcome: Outcome) -> None:
+    def _resolve(self, wait: Wait, outcome: Outcome) -> None:
         """Store the outcome for the hold of a wait, or for all requests that share it."""
-        self._unpark(parked)
-        if parked.hold:
-            self._decide(parked.entry.session or "", parked.hold, outcome)
-        for request_id in parked.requests:
+        self._unpark(wait)
+        if wait.hold:
+            self._decide(wait.entry.session or "", wait.hold, outcome)
+        for request_id in wait.requests:
             del self.requests.waiting[request_id]
             self.requests.store(request_id, outcome, self.tokens.index)
             self.answers.append(RequestOutcome(request_id, outcome))
-        if parked.key is not None:
+        if wait.key is not None:
             self.requests.settle_key(
-                parked.key, parked.fingerprint, outcome, self.now_ms, self.tokens.index
+                wait.key, wait.fingerprint, outcome, self.now_ms, self.tokens.index
             )
 
     def _decide(self, session_id: str, number: int, outcome: Outcome) -> None:
@@ -586,11 +588,11 @@ class Core:
         refusal = outcome if isinstance(outcome, Refusal) else None
         self.decisions.add(Decision(session_id, number, refusal))
 
-    def _unpark(self, parked: Parked) -> None:
+    def _unpark(self, wait: Wait) -> None:
         self.parked -= 1
-        self.accounts.remove(parked)
-        self.budget.spend(ACTION // 2 + 3 * len(parked.requests))
-        self.timers_of(parked).disarm(parked)
+        self.accounts.remove(wait)
+        self.budget.spend(ACTION // 2 + 3 * len(wait.requests))
+        self.timers_of(wait).disarm(wait)
 
     # Hand-overs and clean-up.
 

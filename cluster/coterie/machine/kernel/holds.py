@@ -13,7 +13,7 @@ import msgspec
 from coterie.api import limits
 from coterie.api.schema.base import Outcome, Refusal
 from coterie.machine.kernel.outcomes import size_of
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 
 _TABLE_BYTES: Final = 700
 _HOLD_BYTES: Final = 500
@@ -35,7 +35,7 @@ class Hold(msgspec.Struct, eq=False):
     kind: str
     name: str
     fingerprint: bytes
-    wait: Parked | None = None
+    wait: Wait | None = None
     grant: Outcome | None = None
     tokens: list[int] = []
 

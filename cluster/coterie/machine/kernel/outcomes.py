@@ -31,7 +31,7 @@ from coterie.machine.kernel.budget import ACTION, Budget
 from coterie.machine.kernel.entry import Group, Origin, RequestId
 from coterie.machine.kernel.keys import SLOT, Key, KeyTable, sixteenths_for, split
 from coterie.machine.kernel.parts import parts_of
-from coterie.machine.kernel.waits import Parked
+from coterie.machine.kernel.waits import Wait
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -51,7 +51,7 @@ class OriginOutcomes:
 
     boot: int
     ack: int = 0
-    by_seq: dict[int, Outcome | Parked] = field(default_factory=dict)
+    by_seq: dict[int, Outcome | Wait] = field(default_factory=dict)
     undelivered: OrderedDict[int, int] = field(default_factory=OrderedDict)
 
 
@@ -99,11 +99,11 @@ class RequestMemory:
 
     def __init__(self, budget: Budget) -> None:
         self._budget = budget
-        self.waiting: SortedDict[RequestId, Parked] = SortedDict()
+        self.waiting: SortedDict[RequestId, Wait] = SortedDict()
         self.origins: dict[str, OriginOutcomes] = {}
         self.keys = KeyTable()
         self.slots = KeyTable()
-        self._waiting_keys: dict[str, Parked] = {}
+        self._waiting_keys: dict[str, Wait] = {}
 
     @property
     def key_memory(self) -> int:
@@ -139,7 +139,7 @@ class RequestMemory:
                 _forget_delivered(answers, group.delivered, self._budget)
         return False
 
-    def answer(self, request: RequestId) -> Outcome | Parked | None:
+    def answer(self, request: RequestId) -> Outcome | Wait | None:
         """Return the outcome of a request, or its wait; None if it is not stored."""
         answers = self.origins.get(request.node)
         if answers is None or answers.boot != request.boot:
@@ -169,7 +169,7 @@ class RequestMemory:
 
     def find_key(
         self, key: str, applied: int = 0
-    ) -> tuple[bytes | None, Outcome | Parked | None] | None:
+    ) -> tuple[bytes | None, Outcome | Wait | None] | None:
         """Return the fingerprint and the outcome (or wait) of the first request with a key.
 
         The outcome is None if the request should be tried again: it changed nothing, and the node
@@ -178,9 +178,9 @@ class RequestMemory:
         Args:
             applied: log position of the node when it received the repeat.
         """
-        parked = self._waiting_keys.get(key)
-        if parked is not None:
-            return parked.fingerprint, parked
+        wait = self._waiting_keys.get(key)
+        if wait is not None:
+            return wait.fingerprint, wait
         settled = self.stored(key)
         if settled is None:
             return None
@@ -193,17 +193,17 @@ class RequestMemory:
         )
         return settled.fingerprint, None if is_over else settled.outcome
 
-    def hold_key(self, parked: Parked) -> None:
+    def hold_key(self, wait: Wait) -> None:
         """Store a key whose request waits. If it is withdrawn, the refusal of an earlier attempt is valid
         again for copies of that attempt.
         """
-        if parked.key is not None:
-            self._waiting_keys[parked.key] = parked
+        if wait.key is not None:
+            self._waiting_keys[wait.key] = wait
 
-    def release_key(self, parked: Parked) -> None:
+    def release_key(self, wait: Wait) -> None:
         """Drop the wait of a key whose request was withdrawn. A repeat is a new request."""
-        if parked.key is not None:
-            del self._waiting_keys[parked.key]
+        if wait.key is not None:
+            del self._waiting_keys[wait.key]
 
     def make_room(
         self, key: str, command: Command, now_ms: int, quota: int, age_ms: int
@@ -272,7 +272,7 @@ def _acknowledge(answers: OriginOutcomes, ack: int, budget: Budget) -> None:
         below = [seq for seq in by_seq if seq < ack]
     answers.ack = ack
     for seq in below:
-        if seq in by_seq and seq not in answers.undelivered and type(by_seq[seq]) is not Parked:
+        if seq in by_seq and seq not in answers.undelivered and type(by_seq[seq]) is not Wait:
             del by_seq[seq]
 
 

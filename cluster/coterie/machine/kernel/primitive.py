@@ -16,11 +16,11 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.names import Sorted
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned, Session
-from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.kernel.waits import QueueEntry, Wait
 
 L = TypeVar("L")
 
-Handler: TypeAlias = Callable[[Any, RequestId], "Outcome | Parked"]
+Handler: TypeAlias = Callable[[Any, RequestId], "Outcome | Wait"]
 """Executes a command. If it waits, return the result of `Core.park`."""
 
 Refresh: TypeAlias = Callable[[Any], "Outcome | None"]

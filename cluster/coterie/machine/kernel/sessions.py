@@ -1,6 +1,8 @@
 """Sessions hold everything that clients acquire, until they expire or are closed.
 
-A session knows what it holds by kind, name and part only. `Core.end` lets the primitives release it.
+A session does not know the rules of the primitives. It only lists its grants by kind, name and part (`Owned`). When it
+ends, `Core.end` asks the primitive of each grant to release it.
+
 Source: Gray & Cheriton (leases); Chubby (sessions and keepalives).
 """
 
@@ -67,14 +69,14 @@ class Session:
             sees another value than last time, it reads what the session holds: a response may have
             been lost, or something was taken away.
         entries: queue entries of the session by arrival; None if there are none.
-        revoked: its revocations by token; None or empty if there are none. Its own token means that the
-            whole session is revoked.
-        revoked_in: their tokens, by the kind and name of the object.
+        revoked: its revocations by the token of the grant; None or empty if there are none. If it contains
+            the token of the session itself, the whole session is revoked.
+        revoked_in: the tokens in `revoked`, by the kind and name of their object.
         holds: its numbered holds; None until it has used a number.
         sweep_ms: for clients of ticketd: the session expires only at multiples of this; 0: at its
             deadline.
-        remains_until_ms: for clients of ticketd: when the tickets of the closed session end; 0: they
-            ended with it.
+        remains_until_ms: for clients of ticketd, whose tickets outlast a closed session: the time at which
+            the tickets end; 0: they end with the session.
         principal: the principal that has opened it. Its grants count for this principal, too.
         is_temporary: an acquire has opened it, and it is closed when it holds and waits for nothing.
         is_opening: the acquire that has opened it still waits, so no client knows the session or its deadline.
@@ -121,7 +123,11 @@ class Session:
             self.deadline_ms = first_sweep(deadline_ms, sweep_ms) if sweep_ms else deadline_ms
 
     def revoked_grants(self, most: int, named: Iterable[int] = ()) -> tuple[RevokedGrant, ...]:
-        """Return the oldest revoked grants whose holds are not named; only the session if it is revoked."""
+        """Return up to `most` revoked grants, oldest first. If the whole session is revoked, return only that.
+
+        Args:
+            named: the numbers of holds to leave out, because the client knows that they are revoked.
+        """
         revoked, known = self.revoked or {}, frozenset(named)
         if self.token in revoked:
             return (revoked[self.token].grant,)
@@ -129,7 +135,7 @@ class Session:
         return tuple(islice(unknown, most))
 
     def ensure_holds(self, used: Iterable[int] = ()) -> SessionHolds:
-        """Return its holds; create them with these used numbers if it has none."""
+        """Return `holds`, and create it if necessary. `used` is passed to a new `SessionHolds`."""
         if self.holds is None:
             count = partial(self.accounts.change, self.principal, self.counts_as, 0)
             self.holds = SessionHolds(count, used)
@@ -139,8 +145,12 @@ class Session:
         """Return whether the hold with this number exists, or has ended."""
         return self.holds is not None and self.holds.is_used(number)
 
-    def number_of(self, token: int) -> int:
-        """Return the number of the hold with a token. Grants without one have minus their token."""
+    def hold_number_of(self, token: int) -> int:
+        """Return the number of the hold that has the grant with this token.
+
+        Some grants, such as tasks, have no numbered hold. They get their negated token, which cannot be
+        mistaken for the number of a hold, because those are positive.
+        """
         hold = None if self.holds is None else self.holds.by_token.get(token)
         return -token if hold is None else hold.number
 
@@ -159,7 +169,7 @@ class Session:
         self.accounts.change(self.principal, kind, 0, sign * text_bytes(note))
 
     def count_revocation(self, revocation: Revocation, sign: int) -> None:
-        """Count a revocation as a further grant, because it can outlast the revoked one."""
+        """Count the memory of a revocation (sign 1), or stop counting it (-1). It can outlast its grant."""
         grant = revocation.grant
         size = text_bytes(grant.name, grant.reason, grant.part)
         self.accounts.change(self.principal, grant.kind, sign, sign * size)
@@ -222,7 +232,10 @@ class Session:
 
 
 class Sessions:
-    """All live and ending sessions. Ended ones are not stored: their ids show that they existed.
+    """All live and ending sessions.
+
+    Ended sessions are not stored. An id contains the token of its session, so `existed` can still tell an
+    expired session from an invented id.
 
     Attributes:
         ending: the ending sessions by id.
@@ -349,20 +362,28 @@ class Sessions:
         arrival: int = 0,
         most: int | None = None,
     ) -> SessionView:
-        """Like `view`, with at most `most` grants, and as many queue entries."""
+        """Return the state of a session, with a page of its grants and then of its queue entries.
+
+        Args:
+            token, arrival: start after the grant with this token, and the queue entry with this arrival.
+            most: the limit for the grants, and again for the entries. By default, `SHOWN_MAX` limits both together.
+        """
         room = most or limits.SHOWN_MAX
         owned, entries = session.owned, session.entries or {}
-        first = bisect_right([*owned.values()], token) if token else 0
+        first_grant = bisect_right([*owned.values()], token) if token else 0
         holds = [
-            SessionHold(kind, name, own, "" if part == str(own) else part)
-            for (kind, name, part), own in islice(owned.items(), first, first + room)
+            SessionHold(kind, name, grant_token, "" if part == str(grant_token) else part)
+            for (kind, name, part), grant_token in islice(
+                owned.items(), first_grant, first_grant + room
+            )
         ]
-        start = bisect_right([*entries], arrival) if arrival else 0
-        shown = [*islice(entries.values(), start, start + (most or room - len(holds)))]
-        following = None
-        if first + len(holds) + start + len(shown) < session.size:
+        first_entry = bisect_right([*entries], arrival) if arrival else 0
+        room_for_entries = most or room - len(holds)
+        shown = [*islice(entries.values(), first_entry, first_entry + room_for_entries)]
+        next_page = None
+        if first_grant + len(holds) + first_entry + len(shown) < session.size:
             token = holds[-1].token if holds else token
-            following = f"{token}-{shown[-1].arrival if shown else arrival}"
+            next_page = f"{token}-{shown[-1].arrival if shown else arrival}"
         return SessionView(
             session=session.id,
             name=session.name,
@@ -377,9 +398,9 @@ class Sessions:
                 for name, position in entry.positions(self._position)
             ],
             holds_revision=session.holds_revision,
-            next=following,
-            more_holds=len(owned) - first - len(holds),
-            more_waits=len(entries) - start - len(shown),
+            next=next_page,
+            more_holds=len(owned) - first_grant - len(holds),
+            more_waits=len(entries) - first_entry - len(shown),
             revoked=session.revoked_grants(room),
             principal=session.principal,
         )
@@ -391,19 +412,19 @@ def token_of(id: str) -> int:
     return int(match[1], 16) if match else ksuids.token_of(id)
 
 
+def growth_of_sessions(commands: Sequence[OpenSession], _: str) -> int:
+    """Return the memory of the sessions that these commands open."""
+    return sum(
+        [OBJECT_BYTES["sessions"] + text_bytes(one.name) + len(one.meta or b"") for one in commands]
+    )
+
+
 # Only for clients of ticketd: sessions that end at regular sweeps. Their ids are in `ksuids.py`.
 
 
 def first_sweep(at_ms: int, sweep_ms: int) -> int:
     """Return the first multiple of `sweep_ms` at or after a time."""
     return -(-at_ms // sweep_ms) * sweep_ms
-
-
-def growth_of_sessions(commands: Sequence[OpenSession], _: str) -> int:
-    """Return the memory of the sessions that these commands open."""
-    return sum(
-        [OBJECT_BYTES["sessions"] + text_bytes(one.name) + len(one.meta or b"") for one in commands]
-    )
 
 
 def next_sweep(now_ms: int, sweep_ms: int) -> int:

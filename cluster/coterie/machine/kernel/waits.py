@@ -1,9 +1,13 @@
 """Queue entries and waits.
 
-A `QueueEntry` is a position in a queue, and a `Parked` is a wait with its deadline. A wait belongs either to a
-numbered hold, or to a request and its repeats with the same Idempotency-Key. In the second case, it ends when
-their clients have disconnected. An entry has several waits only for a worker of a pool, or a ticket of a FIFO
-queue. It leaves its queue with the last one.
+A `QueueEntry` is a position in a queue. A `Wait` records who waits at that position, and until when:
+
+- The wait of a numbered hold needs no open request, so it continues if the connection breaks.
+- Any other wait belongs to a request, and to its repeats with the same Idempotency-Key. It ends when the clients of
+  all these requests have disconnected.
+
+Most entries have one wait. Only a worker of a pool and a ticket of a FIFO queue can have several, because more than one
+request can ask for the same turn. An entry leaves its queue when its last wait ends.
 """
 
 from __future__ import annotations
@@ -27,8 +31,8 @@ class QueueEntry:
         name: the name of the object.
         session: None for waiters without a session.
         arrival: `order` of its first wait, which orders the entries of the whole cluster.
-        since_ms: cluster time since when its owner waits.
-        parked: its waits by their order.
+        since_ms: the cluster time at which its owner began to wait.
+        waits: its waits, by `Wait.order`.
     """
 
     kind: ClassVar[str]
@@ -38,7 +42,7 @@ class QueueEntry:
     session: str | None
     arrival: int
     since_ms: int
-    parked: dict[int, Parked] = field(default_factory=dict, init=False)
+    waits: dict[int, Wait] = field(default_factory=dict, init=False)
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -47,13 +51,13 @@ class QueueEntry:
 
     @property
     def queue_count(self) -> int:
-        """Number of queues that it is in, which is the work to remove it."""
+        """Number of queues that it is in. The steps to remove it depend on this."""
         return 1
 
     @property
     def request_count(self) -> int:
         """Number of requests that wait in it."""
-        return sum(map(len, map(attrgetter("requests"), self.parked.values())))
+        return sum(map(len, map(attrgetter("requests"), self.waits.values())))
 
     @property
     def data_bytes(self) -> int:
@@ -63,7 +67,7 @@ class QueueEntry:
 
     @property
     def has_effect(self) -> bool:
-        """Whether its requests changed something that a repeat must not change again."""
+        """Whether its requests have already changed the state, so that a repeat must not be executed again."""
         return False
 
     def positions(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
@@ -76,12 +80,12 @@ class QueueEntry:
 
     def expires_in_ms(self, now_ms: int) -> int:
         """Return the time until the last wait times out."""
-        return max(0, max(wait.deadline_ms for wait in self.parked.values()) - now_ms)
+        return max(0, max(wait.deadline_ms for wait in self.waits.values()) - now_ms)
 
 
 @final
 @dataclass(slots=True, eq=False)
-class Parked:
+class Wait:
     """One wait. The requests that share it get the same outcome.
 
     Attributes:

@@ -63,7 +63,7 @@ from coterie.machine.kernel.primitive import (
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.sizes import text_bytes
-from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.kernel.waits import QueueEntry, Wait
 
 KIND = "semaphore"
 
@@ -152,7 +152,7 @@ class _EntryRecord(Record):
 
 _SEMAPHORE = Layout(_SemaphoreRecord, Semaphore, derived=("held", "holders", "queue"))
 _GRANT = Layout(_GrantRecord, UnitsGrant)
-_ENTRY = Layout(_EntryRecord, SemaphoreQueueEntry, derived=("parked",))
+_ENTRY = Layout(_EntryRecord, SemaphoreQueueEntry, derived=("waits",))
 
 
 class Semaphores(Primitive):
@@ -233,7 +233,7 @@ class Semaphores(Primitive):
         self._core.events.append(Event("deleted", KIND, name))
         return SemaphoreDeleted(name)
 
-    def acquire(self, command: AcquireSemaphore, _: RequestId) -> Outcome | Parked:
+    def acquire(self, command: AcquireSemaphore, _: RequestId) -> Outcome | Wait:
         """Grant the units, let the request wait, or refuse it."""
         refusal = self._refuse_acquire(command)
         if refusal is not None and type(refusal) is not SemaphoreFull:

@@ -63,7 +63,7 @@ from coterie.machine.kernel.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, F
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import Blocker, Check, Primitive, target_in
-from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.kernel.waits import QueueEntry, Wait
 from coterie.machine.primitives.fifos.records import (
     FifoRows,
 )
@@ -187,7 +187,7 @@ class Fifos(Primitive):
         eta_ms, samples = self._eta(fifo, position, core.now_ms)
         return FifoJoined(fifo.name, ticket.secret, ticket.state, position, eta_ms, samples)
 
-    def wait(self, command: AwaitTurn, _: RequestId) -> Outcome | Parked:
+    def wait(self, command: AwaitTurn, _: RequestId) -> Outcome | Wait:
         """Accept the ticket's turn, let the request wait for it, or refuse."""
         core, ticket = self._core, self._find(command.fifo, command.ticket)
         if not isinstance(ticket, FifoTicket):
@@ -538,7 +538,7 @@ class Fifos(Primitive):
             ahead=position - 1,
             eta_ms=eta_ms,
             eta_samples=samples,
-            waiters=0 if entry is None else sum(len(p.requests) for p in entry.parked.values()),
+            waiters=0 if entry is None else sum(len(p.requests) for p in entry.waits.values()),
             age_ms=max(0, now_ms - ticket.taken_ms),
             in_state_for_ms=max(0, now_ms - ticket.since_ms),
             ends_in_ms=None if timer is None else max(0, timer.deadline_ms - now_ms),

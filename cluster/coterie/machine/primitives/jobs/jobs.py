@@ -86,7 +86,7 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import Blocker, Check, WallTimePrimitive
 from coterie.machine.kernel.sessions import Owned, Session
-from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.kernel.waits import QueueEntry, Wait
 from coterie.machine.primitives.jobs import compat, failures
 from coterie.machine.primitives.jobs import records as job_records
 from coterie.machine.primitives.jobs.store import JobStore
@@ -240,7 +240,7 @@ class Jobs(WallTimePrimitive):
         core.principal, core.limited = before
         return outcome
 
-    def reserve(self, command: ReserveJobs, _: RequestId) -> Outcome | Parked:
+    def reserve(self, command: ReserveJobs, _: RequestId) -> Outcome | Wait:
         """Reserve ready jobs. If there are none, wait or return an empty list."""
         core = self._core
         session = self._worker(command.session)

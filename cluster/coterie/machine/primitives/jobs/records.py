@@ -171,7 +171,7 @@ _TUBE = Layout(
 )
 _JOB = Layout(_JobRecord, Job, derived=("entry", "reservation"))
 _RESERVATION = Layout(_ReservationRecord, Reservation)
-_ENTRY = Layout(_EntryRecord, TubeQueueEntry, derived=("name", "parked"))
+_ENTRY = Layout(_EntryRecord, TubeQueueEntry, derived=("name", "waits"))
 
 
 def tables(store: JobStore) -> tuple[Table, ...]:

@@ -560,7 +560,7 @@ class TubeQueueEntry(QueueEntry):
     @property
     def principal(self) -> str:
         """That of its request."""
-        return next(iter(self.parked.values())).principal
+        return next(iter(self.waits.values())).principal
 
     @property
     def queue_count(self) -> int:

@@ -56,7 +56,7 @@ from coterie.machine.kernel.primitive import (
 )
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned, Session
-from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.kernel.waits import QueueEntry, Wait
 from coterie.machine.primitives.locks.queries import LockQueries
 from coterie.machine.primitives.locks.records import (
     KIND,
@@ -95,7 +95,7 @@ class _EntryRecord(Record):
 
 
 _GRANT = Layout(_GrantRecord, LockGrant, derived=("wall_ms",))
-_ENTRY = Layout(_EntryRecord, LockQueueEntry, derived=("name", "principal", "parked"))
+_ENTRY = Layout(_EntryRecord, LockQueueEntry, derived=("name", "principal", "waits"))
 
 
 class Locks(Primitive):
@@ -133,7 +133,7 @@ class Locks(Primitive):
 
     # Commands.
 
-    def acquire(self, command: AcquireLock, _: RequestId) -> Outcome | Parked:
+    def acquire(self, command: AcquireLock, _: RequestId) -> Outcome | Wait:
         """Grant the lock, let the acquire wait, or refuse it."""
         refusal = self._refuse_acquire(command)
         if refusal is None:
@@ -145,7 +145,7 @@ class Locks(Primitive):
             self._core.tallies.add_refusal(KIND, command.name, self._core.now_ms)
         return refusal
 
-    def acquire_several(self, command: AcquireLocks, _: RequestId) -> Outcome | Parked:
+    def acquire_several(self, command: AcquireLocks, _: RequestId) -> Outcome | Wait:
         """Grant all locks, let the acquire wait, or refuse it."""
         core, table, wanted = self._core, self._table, _merged(command.locks)
         core.budget.spend(2 * len(command.locks))
@@ -386,7 +386,7 @@ class Locks(Primitive):
 
     def _wait(
         self, command: AcquireLock | AcquireLocks, wanted: Wanted, note: str | None
-    ) -> Parked | Refusal:
+    ) -> Wait | Refusal:
         core = self._core
         if (no_room := core.refusal_to_wait()) is not None:
             return no_room

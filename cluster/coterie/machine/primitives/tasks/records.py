@@ -98,7 +98,7 @@ _POOL = Layout(
 _WORKER = Layout(_WorkerRecord, PoolWorker, derived=("principal", "held"))
 _TASK = Layout(_TaskRecord, Task)
 _STOP = Layout(_StopRecord, PendingStop)
-_ENTRY = Layout(_EntryRecord, WorkerQueueEntry, derived=("parked",))
+_ENTRY = Layout(_EntryRecord, WorkerQueueEntry, derived=("waits",))
 
 
 def tables(store: TaskStore, core: Core) -> tuple[Table, ...]:

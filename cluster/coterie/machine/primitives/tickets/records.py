@@ -97,7 +97,7 @@ _RESOURCE = Layout(
 )
 _TICKET = Layout(_TicketRecord, Ticket, derived=("claim",))
 _CLAIM = Layout(_ClaimRecord, Claim, derived=("principal",))
-_ENTRY = Layout(_EntryRecord, ClaimQueueEntry, derived=("parked",))
+_ENTRY = Layout(_EntryRecord, ClaimQueueEntry, derived=("waits",))
 
 
 def tables(resources: Resources, deadlines: Deadlines) -> tuple[Table, ...]:

@@ -59,7 +59,7 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Blocker, Check, Grant, Primitive
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.sizes import text_bytes
-from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.kernel.waits import QueueEntry, Wait
 from coterie.machine.primitives.tickets.records import tables
 from coterie.machine.primitives.tickets.resources import (
     CLAIMED,
@@ -196,7 +196,7 @@ class Tickets(Primitive):
         self._store.drop_if_unused(resource, ticket)
         return TicketDrained(resource.name, ticket.name, is_drained, claimant)
 
-    def claim(self, command: ClaimTicket, _: RequestId) -> Outcome | Parked:
+    def claim(self, command: ClaimTicket, _: RequestId) -> Outcome | Wait:
         """Grant tickets, let the request wait for them, or refuse."""
         core, name, entry = self._core, command.name, self._entry_of(command)
         if (own := self._ticketd.own_ticket(command)) is not None:
@@ -359,7 +359,7 @@ class Tickets(Primitive):
             holder=None if claim is None else claim.session,
             held_for_ms=0 if claim is None else self._core.now_ms - claim.since_ms,
             holder_token=None if claim is None else claim.token,
-            queue_length=len(resource.queue) - bool(entry.parked),
+            queue_length=len(resource.queue) - bool(entry.waits),
             position=resource.ahead(entry) + 1,
             holder_note=None if claim is None else claim.note,
             matching=matching,
