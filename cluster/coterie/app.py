@@ -40,7 +40,7 @@ from coterie.host import cpu
 from coterie.host.clock import SKEW_MS_MAX, monotonic, wall_ms
 from coterie.host.memory import ResidentMemory, available_bytes
 from coterie.net.aiohttp_internals import UnsupportedAiohttp, check_aiohttp
-from coterie.node.capacity import LOG_PART, MEMORY_MIN, measure_storage
+from coterie.node.capacity import LOG_DIVISOR, MEMORY_MIN, measure_storage
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
 from coterie.node.measures import RecentTotals, Totals
@@ -524,8 +524,8 @@ def node_settings(
             listen_first=listen_first,
             append_window_bytes=unconfirmed_bytes,
             snapshot_entries=config.snapshot_entries,
-            snapshot_bytes=min(config.snapshot_bytes, memory_max // LOG_PART),
-            transfer_log_bytes=memory_max // LOG_PART,
+            snapshot_bytes=min(config.snapshot_bytes, memory_max // LOG_DIVISOR),
+            transfer_log_bytes=memory_max // LOG_DIVISOR,
             swap_bytes_max=swap_bytes_max,
         ),
     )

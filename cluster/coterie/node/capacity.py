@@ -1,8 +1,11 @@
 """Size the quota for the state, and refuse new data before the memory or the disk of a voter is full.
 
-`memory_max` is divided between the process, its log, its requests, its events, and the quota. Counted bytes decide
-about refusals (`machine/kernel/accounts.py`), because resident memory often stays high after a deletion. That is only
-the last guard: the real limit is twice `memory_max`, and must leave room for the child that writes a snapshot.
+`memory_max` is divided between the process, its log, its requests, its events, and the quota. The bytes that the state
+machine counts (`machine/kernel/accounts.py`) decide when the quota is full. Resident memory would be a poor measure,
+because it often stays high after a deletion.
+
+Resident memory is only checked as a last guard. A node may really use twice its `memory_max`, and that must include
+the child process that writes a snapshot.
 """
 
 from __future__ import annotations
@@ -33,9 +36,9 @@ MEMORY_MIN = 128 << 20
 PROCESS_BYTES = 64 << 20
 """Memory of a node without state, log and clients."""
 
-LOG_PART = 8
-_BUFFERS_PART = 8
-"""The parts of `memory_max` for the log at most, and for connections, requests, events and the history of grants."""
+LOG_DIVISOR = 8
+_BUFFERS_DIVISOR = 8
+"""The log gets at most an eighth of `memory_max`. Connections, requests, events and the history of grants share another."""
 
 _CHILD_BYTES = 32 << 20
 """Memory of the child that writes a snapshot, beside its copy of the state."""
@@ -43,15 +46,22 @@ _CHILD_BYTES = 32 << 20
 _RESIDENT_MAX = 1.9
 """The last guard, as a multiple of `memory_max`: for the resident memory and that child together."""
 
+_MEMORY_SEVERITY = OBJECT_DISK_SHARE
+"""The severity of a lack of memory: it refuses data, but not yet small objects such as locks."""
+
 
 def quota_of(memory_max: int, snapshot_bytes: int) -> int:
     """Return the bytes that a node has for the state, given these settings; 0 if there is no limit."""
-    log_bytes = min(snapshot_bytes, memory_max // LOG_PART)
-    return memory_max and memory_max - PROCESS_BYTES - log_bytes - memory_max // _BUFFERS_PART
+    if not memory_max:
+        return 0
+    log_bytes = min(snapshot_bytes, memory_max // LOG_DIVISOR)
+    return memory_max - PROCESS_BYTES - log_bytes - memory_max // _BUFFERS_DIVISOR
 
 
-def _is_long(log_bytes: int, memory_max: int) -> bool:
-    return 0 < 2 * memory_max // LOG_PART <= log_bytes
+def _is_log_too_long(log_bytes: int, memory_max: int) -> bool:
+    """Return whether a log has grown to twice its part of `memory_max`. Without a limit, no log is too long."""
+    allowed_bytes = 2 * memory_max // LOG_DIVISOR
+    return allowed_bytes > 0 and log_bytes >= allowed_bytes
 
 
 class Report(NamedTuple):
@@ -59,7 +69,7 @@ class Report(NamedTuple):
 
     Attributes:
         memory: its resident memory, as a share of `memory_max`.
-        has_state: it had already received the state, so the numbers include it.
+        has_state: the node had loaded the state when it measured. The numbers of an empty node say nothing.
         memory_max: its memory limit in bytes; 0 if unknown.
     """
 
@@ -71,21 +81,22 @@ class Report(NamedTuple):
 
     @property
     def has_long_log(self) -> bool:
-        """Whether its log has twice its part of the memory, and a snapshot will soon compact it."""
+        """Whether its log is too long, and waiting will help, because the node can write a snapshot."""
         disk = self.disk
         if disk is None or disk.snapshot_error or disk.missing_file or not self.is_ready:
             return False
-        return _is_long(disk.log_bytes, self.memory_max)
+        return _is_log_too_long(disk.log_bytes, self.memory_max)
 
 
 class _Shortage(NamedTuple):
     """A node that has too little memory or disk space for new data.
 
     Attributes:
-        share: it refuses the commands whose `disk_share_max` is below this. A lack of memory refuses only data.
+        severity: commands whose `disk_share_max` is below this are refused. For a disk, it is the share of the
+            free space that the log and the next snapshot need.
     """
 
-    share: float
+    severity: float
     node: str
     error: type[MemoryFull | DiskFull]
     advice: str
@@ -108,10 +119,11 @@ class Capacity:
         # The log grows until the next snapshot, and only whole segments are removed from the disk.
         self._log_bytes = settings.engine.snapshot_bytes + settings.segment_bytes
         self._shortage: _Shortage | None = None
-        # Texts of refusals since the last update, with and without tubes. Finding the largest can take 10 ms.
+        # The texts of refusals, by whether they name tubes. They are cached until the next `update`,
+        # because finding the largest tubes can take 10 ms.
         self._details: dict[bool, str] = {}
         self._was_full = False
-        self._smallest = "all nodes"
+        self._smallest_voters = "all nodes"
         self._long_logs: list[str] = []
         self.quota = quota_of(settings.memory_max, settings.engine.snapshot_bytes)
         self.promotable: set[str] = set()
@@ -121,10 +133,10 @@ class Capacity:
         if not command.adds:
             return
         accounts, shortage = self._machine().core.accounts, self._shortage
-        # Programs must still be able to declare their objects again, and operators to pause a room.
+        # Only growth is refused: programs must still be able to declare their objects again, and operators to pause a room.
         if (
             shortage
-            and shortage.share > command.disk_share_max
+            and shortage.severity > command.disk_share_max
             and (type(command) is Batch or accounts.grows(command, principal))
         ):
             raise shortage.error(shortage.advice)
@@ -134,10 +146,13 @@ class Capacity:
             raise self.error_of(refusal, principal)
 
     def check_log(self, engine: Engine) -> None:
-        """Raise Overloaded if a log has no room for a large command. Data that passes through counts in no account."""
+        """Raise Overloaded if a log has no room for a large command.
+
+        The accounts cannot prevent this: a job that is put and deleted at once is in no account, but still in the log.
+        """
         nodes, settings = self._long_logs, self._settings
-        # A log can grow by its whole part between two reports. All logs grow alike, so this one stands for them.
-        if engine.has_copy() and _is_long(engine.journal.size_bytes, settings.memory_max):
+        # A log can grow by its whole part between two reports. All logs grow alike, so check our own too.
+        if engine.has_copy() and _is_log_too_long(engine.journal.size_bytes, settings.memory_max):
             nodes = [settings.node]
         if nodes:
             raise Overloaded(
@@ -170,16 +185,19 @@ class Capacity:
             node: quota_of(one.memory_max, self._settings.engine.snapshot_bytes)
             for node, one in reports.items()
         }
-        self.quota = min(filter(None, map(quotas.get, voters)), default=self.quota)
+        known = [quotas[node] for node in voters if quotas.get(node)]
+        self.quota = min(known, default=self.quota)
         smallest = [node for node in voters if quotas.get(node, self.quota) == self.quota]
-        self._smallest = "all nodes" if len(smallest) == len(voters) else ", ".join(smallest)
+        self._smallest_voters = "all nodes" if len(smallest) == len(voters) else ", ".join(smallest)
         self._details.clear()
         self._long_logs = [
             node for node in voters if node in reports and reports[node].has_long_log
         ]
         shortages = [*self._shortages(reports, machine.bytes_max)]
         self._shortage = max(
-            (one for one in shortages if one.node in voters), key=attrgetter("share"), default=None
+            (one for one in shortages if one.node in voters),
+            key=attrgetter("severity"),
+            default=None,
         )
         why_full, used = self.why_full, machine.core.accounts.object_bytes
         self.promotable = {node for node, report in reports.items() if report.has_state}
@@ -195,16 +213,19 @@ class Capacity:
 
     def _describe(self, *, names_tubes: bool) -> str:
         text = memory_use.why_full(self._machine(), self.quota, names_tubes=names_tubes)
-        return f"{text}, or raise memory_max on {self._smallest}"
+        return f"{text}, or raise memory_max on {self._smallest_voters}"
 
     def _shortages(self, reports: Mapping[str, Report], state_bytes: int) -> Iterator[_Shortage]:
-        for node, (memory, disk, _, memory_max, _) in reports.items():
-            if memory_max and memory + (state_bytes + _CHILD_BYTES) / memory_max > _RESIDENT_MAX:
+        # At worst, the child that writes a snapshot gets its own copy of the whole state.
+        child_bytes = state_bytes + _CHILD_BYTES
+        for node, report in reports.items():
+            memory, disk = report.memory, report.disk
+            if report.memory_max and memory + child_bytes / report.memory_max > _RESIDENT_MAX:
                 advice = (
                     f"node {node} uses {memory:.0%} of its memory_max, which leaves no room for a snapshot; "
                     "restart it, delete jobs or other objects, or give it more memory"
                 )
-                yield _Shortage(OBJECT_DISK_SHARE, node, MemoryFull, advice)
+                yield _Shortage(_MEMORY_SEVERITY, node, MemoryFull, advice)
             if disk is not None:
                 # The files shrink only with the next snapshot, but deletions must count immediately.
                 snapshot_bytes = min(state_bytes, (disk.snapshot_bytes or 0) + disk.log_bytes)
@@ -227,13 +248,13 @@ def measure_storage(engine: Engine, disk: OsDisk) -> Storage | None:
         files = {name: disk.find(name) for name in names}
     except OSError:
         return None
-    file = None if snapshot is None else files[names[-1]]
+    snapshot_file = None if snapshot is None else files[names[-1]]
     return Storage(
         disk_bytes=used_bytes + free_bytes,
         disk_free_bytes=free_bytes,
         log_bytes=engine.journal.size_bytes,
-        snapshot_bytes=None if file is None else file.st_size,
-        snapshot_at_ms=None if file is None else int(file.st_mtime * 1_000),
+        snapshot_bytes=None if snapshot_file is None else snapshot_file.st_size,
+        snapshot_at_ms=None if snapshot_file is None else int(snapshot_file.st_mtime * 1_000),
         snapshot_error=engine.snapshot_error,
         missing_file=next((name for name, found in files.items() if found is None), None),
     )

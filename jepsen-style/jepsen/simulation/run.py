@@ -20,7 +20,7 @@ from coterie.machine.invariants import summary
 from coterie.machine.kernel.entry import Origin
 from coterie.machine.kernel.events import EventLog
 from coterie.machine.machine import Machine
-from coterie.node.capacity import LOG_PART
+from coterie.node.capacity import LOG_DIVISOR
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission
@@ -151,7 +151,7 @@ def _settings(host: Host) -> NodeSettings:
             # About the memory of that many entries, so that either limit can be reached first.
             snapshot_bytes=256 * (entries or 50_000),
             # As on real nodes. Otherwise, the smallest logs could not hold the writes of one restart.
-            transfer_log_bytes=memory_max // LOG_PART,
+            transfer_log_bytes=memory_max // LOG_DIVISOR,
             kept_entries=(entries or 0) // 4,
             swap_bytes_max=plan.swap_bytes_max,
             snapshot_chunk_bytes=300,

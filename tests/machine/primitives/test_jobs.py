@@ -665,7 +665,7 @@ class TestLimits:
     def test_a_worker_can_create_its_tube_at_the_limit(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(limits, "TUBES_MAX", limit := limits.SMALL_PART)
+        monkeypatch.setattr(limits, "TUBES_MAX", limit := limits.SMALL_DIVISOR)
         drive = Drive()
         for number in range(limit):
             drive.one(put(f"debug-{number}"))
@@ -675,7 +675,7 @@ class TestLimits:
 
     def test_small_tubes_accept_jobs_at_the_limit(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Each gets half of the room that is left."""
-        monkeypatch.setattr(limits, "JOBS_MAX", limit := 8 * limits.SMALL_PART)
+        monkeypatch.setattr(limits, "JOBS_MAX", limit := 8 * limits.SMALL_DIVISOR)
         drive = Drive()
         accepted = [
             sum(drive.one(put(tube)) != QueueFull("jobs", limit) for _ in range(limit + 10))

@@ -80,7 +80,7 @@ class EventLog:
             quota: the memory for the state; 0 if there is no limit.
         """
         size = _memory(events) if quota else 0
-        most = max(quota // limits.EVENTS_PART, limits.EVENT_BYTES_MIN)
+        most = max(quota // limits.EVENTS_DIVISOR, limits.EVENT_BYTES_MIN)
         self._entries.append((index, events, size))
         self._kept += len(events)
         self._bytes += size

@@ -53,18 +53,18 @@ def parts_of(quota: int) -> Parts:
 
 @lru_cache(maxsize=4)
 def _divide(quota: int, keys_max: int, finished_max: int, unpacked_max: int) -> Parts:
-    reserve, errors = quota // limits.RESERVE_PART, quota // limits.ERRORS_PART
-    keys = min(quota // limits.KEYS_PART, keys_max)
+    reserve, errors = quota // limits.RESERVE_DIVISOR, quota // limits.ERRORS_DIVISOR
+    keys = min(quota // limits.KEYS_DIVISOR, keys_max)
     slots = min(keys, limits.SLOTS_MEMORY_MAX)
-    finished = min(quota // limits.FINISHED_PART, finished_max)
-    unpacked = min(quota // limits.UNPACKED_PART, unpacked_max * limits.UNPACKED_JOB_BYTES)
-    others = quota // limits.SMALL_PART, reserve, errors, keys, slots, unpacked
+    finished = min(quota // limits.FINISHED_DIVISOR, finished_max)
+    unpacked = min(quota // limits.UNPACKED_DIVISOR, unpacked_max * limits.UNPACKED_JOB_BYTES)
+    others = quota // limits.SMALL_DIVISOR, reserve, errors, keys, slots, unpacked
     return Parts(quota - sum(others), *others, finished)
 
 
 def parts_of_ceiling(size: int) -> Parts:
     """Divide the `memory_limit` of a role. It is all for objects: errors and finished jobs are extra."""
-    small, reserve = size // limits.SMALL_PART, size // limits.RESERVE_PART
-    data, information = size - small - reserve, size // limits.CEILING_INFORMATION_PART
+    small, reserve = size // limits.SMALL_DIVISOR, size // limits.RESERVE_DIVISOR
+    data, information = size - small - reserve, size // limits.CEILING_INFORMATION_DIVISOR
     reserve = max(reserve, limits.CEILING_RESERVE_BYTES_MIN)
     return Parts(data, small, reserve, information, 0, 0, 0, information)

@@ -207,7 +207,7 @@ class FinishedJobs:
         if ceiling := core.accounts.ceilings.of(principal):
             others = core.accounts.of(principal).total - self._bytes_of.get(principal, 0)
             # Even beside a full backlog, results must stay long enough to be read.
-            own_most = max(ceiling[0] - others, ceiling[0] // limits.CEILING_INFORMATION_PART)
+            own_most = max(ceiling[0] - others, ceiling[0] // limits.CEILING_INFORMATION_DIVISOR)
         while True:
             has_too_many = self._bytes_of.get(principal, 0) > own_most
             if not (has_too_many or self.memory > most) or core.interrupts(_TRIM, principal):

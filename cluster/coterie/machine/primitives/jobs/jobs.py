@@ -766,7 +766,7 @@ class Jobs(WallTimePrimitive):
         """
         tube, excess = self.store.tubes.get(name), len(self.store.jobs.objects) - limits.JOBS_MAX
         size = 0 if tube is None else sum(map(len, tube.queues))
-        return size + more <= limits.JOBS_MAX // limits.SMALL_PART - max(0, excess)
+        return size + more <= limits.JOBS_MAX // limits.SMALL_DIVISOR - max(0, excess)
 
     def _check_touch(self, command: TouchJob) -> Refusal | None:
         if (refusal := self._check_token(command)) is not None:

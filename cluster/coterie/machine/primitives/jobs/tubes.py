@@ -717,4 +717,4 @@ def tubes_max_for_workers() -> int:
     An empty tube is deleted between two requests of its worker. If a producer that makes endless tubes could take
     that place, the tubes in use would stop one after another.
     """
-    return limits.TUBES_MAX + limits.TUBES_MAX // limits.SMALL_PART
+    return limits.TUBES_MAX + limits.TUBES_MAX // limits.SMALL_DIVISOR
