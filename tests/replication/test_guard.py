@@ -295,9 +295,9 @@ def test_a_reset_invalidates_responses_in_flight() -> None:
     prevote = PreVote(0)
     nonce = prevote.ask()
     prevote.answer("b", nonce)
-    prevote.go = True
+    prevote.has_majority = True
     prevote.reset()
-    assert (prevote.granted, prevote.go) == (set(), False)
+    assert (prevote.granted, prevote.has_majority) == (set(), False)
     prevote.answer("c", nonce)
     assert prevote.granted == set()
 

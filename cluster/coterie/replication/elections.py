@@ -1,12 +1,15 @@
 """Elections, votes, terms and the transfer of leadership.
 
-This implements guards G1, G6 (votes), G7, G8 and G13. The library starts an election only when this
-class allows it.
+This implements guards G1, G6 (votes), G7, G8 and G13 of `README.md`.
+
+PySyncObj starts an election in any tick in which its election deadline has passed. We want a pre-vote first. So before
+each tick, this class either hides the deadline (`_prevent_election`), or moves it into the past (`_start_election`).
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Container
 from typing import Any
 
@@ -24,6 +27,10 @@ from coterie.wire.frames import (
 
 logger = logging.getLogger(__name__)
 
+# Values for the election deadline of the library.
+_NEVER = math.inf
+_OVERDUE = -math.inf
+
 
 class Elections(CatchUp):
     """A member that takes part in elections."""
@@ -38,14 +45,17 @@ class Elections(CatchUp):
         # Term and index of an entry that is known to be committed. Raft would never elect a node without
         # it, but a majority with an old copy of a data folder would.
         self.committed = 0, 0
-        # From the first tick on, because loading the state may take long, and no peer can connect before.
+        # Until this time, a sole voter only listens for peers. The first tick sets it, because loading
+        # the state may take long, and no peer can connect before that.
         self._listens_until: float | None = None
         # Set by the node: returns whether a peer is connected, and does not replay its log.
         self.has_replayed: Callable[[str], bool] = lambda peer: False
         self._yields_since: float | None = None
         self._votes: set[str] = set()
+        # The term in which the leader has asked this node to take over.
         self._forced_term: int | None = None
         self._campaign_is_handover = False
+        # The real election deadline during a tick; the engine restores it afterwards.
         self._held_deadline: float | None = None
         self._deposed_at: float | None = None
         super().__init__(**parts)
@@ -70,7 +80,7 @@ class Elections(CatchUp):
             on_done("transfer_running")
             return
         now = self._now()
-        fresh = now - 2 * self.settings.heartbeat
+        responded_since = now - 2 * self.settings.heartbeat
         lag_max = self.settings.transfer_lag_max
         candidates = [
             (self._leading.responded_at.get(name, 0.0), name)
@@ -78,7 +88,7 @@ class Elections(CatchUp):
             if to in (None, name)
             and name not in replaying
             and peer in self._SyncObj__connectedNodes
-            and self._leading.responded_at.get(name, 0.0) >= fresh
+            and self._leading.responded_at.get(name, 0.0) >= responded_since
             and self.last_index - self._SyncObj__raftMatchIndex[peer] <= lag_max
         ]
         if not candidates:
@@ -100,8 +110,8 @@ class Elections(CatchUp):
             return
         peer = self._peers[handover.target]
         last = self.last_index
-        is_level = self.commit_index == self.applied_index == last
-        if is_level and self._SyncObj__raftMatchIndex[peer] == last:
+        has_applied_all = self.commit_index == self.applied_index == last
+        if has_applied_all and self._SyncObj__raftMatchIndex[peer] == last:
             handover.sent = True
             self.transferLeadership(peer)
 
@@ -125,48 +135,52 @@ class Elections(CatchUp):
         has_committed = (self.journal[-1][2], self.last_index) >= self.committed
         if self._listens_until is None:
             self._listens_until = now + self.settings.listen_first
-        is_early = not self._voters and now < self._listens_until
-        if self._yields(now) or is_early or not (self.may_lead and self.is_voter and has_committed):
-            # Also a node that was removed, or that no cluster has added yet.
+        is_listening = not self._voters and now < self._listens_until
+        # A node that was removed, or that no cluster has added yet, is not a voter.
+        is_eligible = self.may_lead and self.is_voter and has_committed
+        if self._lets_others_go_first(now) or is_listening or not is_eligible:
             self._forced_term = None
             self._prevote.reset()
             if self._SyncObj__raftElectionDeadline < now:
                 self._SyncObj__raftLeader = None
-            self._hold_election()
+            self._prevent_election()
             return
         forced = self._forced_term
         self._forced_term = None
         self._campaign_is_handover = False
-        has_peers = bool(self._SyncObj__connectedNodes) or not self._voters
         if forced is not None:
             is_due = forced == self.term and self._SyncObj__raftState == FOLLOWER
             if is_due and self._SyncObj__connectedNodes:
                 self._campaign_is_handover = True
-                self._launch()
+                self._start_election()
                 return
-        if self._SyncObj__raftElectionDeadline < now and not self._prevote.go:
-            self._SyncObj__raftElectionDeadline = now + self._SyncObj__generateRaftTimeout()
-            # Also if no peer can be asked: a leader that is silent for so long has stepped down.
-            self._SyncObj__raftLeader = None
-            nonce = self._prevote.ask()
-            for name in self._voters if has_peers else ():
-                self._post(
-                    name,
-                    PreVoteRequest(
-                        term=self.term,
-                        next_term=self.term + 1,
-                        last_index=self.last_index,
-                        last_term=self.journal[-1][2],
-                        nonce=nonce,
-                    ),
-                )
-            self._count_prevotes()
-        if self._prevote.go:
-            self._launch()
+        if self._SyncObj__raftElectionDeadline < now and not self._prevote.has_majority:
+            self._start_prevote(now)
+        if self._prevote.has_majority:
+            self._start_election()
             return
-        self._hold_election()
+        self._prevent_election()
 
-    def _yields(self, now: float) -> bool:
+    def _start_prevote(self, now: float) -> None:
+        """Ask the other voters whether they would elect this node. Ask again after the next timeout."""
+        self._SyncObj__raftElectionDeadline = now + self._SyncObj__generateRaftTimeout()
+        # Forget the leader even if no peer can be asked: a leader that is silent for so long has stepped down.
+        self._SyncObj__raftLeader = None
+        nonce = self._prevote.ask()
+        for name in self._voters if self._SyncObj__connectedNodes else ():
+            self._post(
+                name,
+                PreVoteRequest(
+                    term=self.term,
+                    next_term=self.term + 1,
+                    last_index=self.last_index,
+                    last_term=self.journal[-1][2],
+                    nonce=nonce,
+                ),
+            )
+        self._count_prevotes()
+
+    def _lets_others_go_first(self, now: float) -> bool:
         """Return whether other voters go first, because this one would have to apply entries before it serves.
 
         The wait is limited, because their logs may be too short to win.
@@ -183,22 +197,22 @@ class Elections(CatchUp):
             self._yields_since = now
         return now < self._yields_since + self.settings.election_max
 
-    def _hold_election(self) -> None:
+    def _prevent_election(self) -> None:
         """Keep the library's tick from starting an election by itself, even if it runs late."""
         self._held_deadline = self._SyncObj__raftElectionDeadline
-        self._SyncObj__raftElectionDeadline = float("inf")
+        self._SyncObj__raftElectionDeadline = _NEVER
 
-    def _launch(self) -> None:
+    def _start_election(self) -> None:
         """Let the next tick of the library run the election, and ignore older pre-votes."""
         self._prevote.reset()
         self.elections_started += 1
         reason = "requested by the leader" if self._campaign_is_handover else "no leader"
         logger.info("election started", extra={"term": self.term + 1, "reason": reason})
-        self._SyncObj__raftElectionDeadline = float("-inf")
+        self._SyncObj__raftElectionDeadline = _OVERDUE
 
     def _count_prevotes(self) -> None:
         if len(self._prevote.granted) + 1 > (len(self._voters) + 1) / 2:
-            self._prevote.go = True
+            self._prevote.has_majority = True
 
     def _leader_is_alive(self) -> bool:
         if self.is_leader:
@@ -230,8 +244,8 @@ class Elections(CatchUp):
             return
         if (request.last_term, request.last_index) < self.committed:
             return
-        is_wanted = request.handover and peer.id in self._voters
-        if request.term > self.term and self._leader_is_alive() and not is_wanted:
+        is_transfer = request.handover and peer.id in self._voters
+        if request.term > self.term and self._leader_is_alive() and not is_transfer:
             return
         self._SyncObj__onMessageReceived(
             peer,
@@ -296,9 +310,7 @@ class Elections(CatchUp):
             ended.handover.on_done(None)
 
     def _resolve_deposed(self, now: float) -> None:
-        """Report entries of the previous leadership that were neither committed nor overwritten in
-        time.
-        """
+        """Fail a change of the members that is still open an election timeout after this node has stepped down."""
         if self._deposed_at is None or now < self._deposed_at + self.settings.election_max:
             return
         self._deposed_at = None

@@ -141,7 +141,7 @@ class PreVote:
 
     nonce: int
     granted: set[str] = field(default_factory=set)
-    go: bool = False
+    has_majority: bool = False
 
     def ask(self) -> int:
         """Start a new question; return its nonce."""
@@ -151,7 +151,7 @@ class PreVote:
     def reset(self) -> None:
         self.nonce += 1
         self.granted.clear()
-        self.go = False
+        self.has_majority = False
 
     def answer(self, peer: str, nonce: int) -> None:
         """Count a granted pre-vote, one per peer, and only for the current question."""

@@ -329,7 +329,7 @@ def _no_prevote() -> Off:
     count = Engine._count_prevotes
 
     def at_once(self: Engine) -> None:
-        self._prevote.go = True
+        self._prevote.has_majority = True
 
     assert count is not None
     return replaced(Engine, _count_prevotes=at_once, _leader_is_alive=lambda self: False)
@@ -380,13 +380,13 @@ def _stock_hand_over() -> Off:
 
 def _no_flag() -> Off:
     """The candidacy of a transfer is not marked."""
-    launch = Engine._launch
+    start = Engine._start_election
 
     def plain(self: Engine) -> None:
         self._campaign_is_handover = False
-        launch(self)
+        start(self)
 
-    return replaced(Engine, _launch=plain)
+    return replaced(Engine, _start_election=plain)
 
 
 def _commands_not_held() -> Off:
