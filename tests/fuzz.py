@@ -75,8 +75,8 @@ def api(data: bytes) -> None:
         request = ParsedRequest(names, value, parameters, None, ANYBODY)
         if isinstance(route, Write):
             command = NewSecrets().seal(route.command(request), "")
-            if route.seal is not None:
-                command = route.seal(command)
+            if route.randomize is not None:
+                command = route.randomize(command)
             assert type(commands.decode(commands.encode(command))) is type(command)
         elif isinstance(route, Read):
             replies.encode(

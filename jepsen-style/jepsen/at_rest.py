@@ -63,7 +63,7 @@ KEPT: Final[Mapping[str, str]] = {
     "Turns": "_heap _queues[]",
     "WorkerChecker": "_checked _tokens",
     "_Branch": "below methods",
-    "_Calls": "_atomic _by_operation _seals",
+    "_Calls": "_atomic _by_operation _randomizers",
     # A client.
     "AsyncClient": "_sessions",
     "LazyHttp": "_threads",

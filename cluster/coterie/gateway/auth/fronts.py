@@ -31,7 +31,7 @@ _log: Final = structlog.get_logger("coterie.fronts")
 
 
 class FrontAccess:
-    """Makes the guards of all fronts of a node."""
+    """Creates a `FrontGuard` for the clients of each front. All guards of a node share one audit log."""
 
     def __init__(
         self, node: NodeApi, principals: Principals, *, audit_writes: bool = False
@@ -42,7 +42,7 @@ class FrontAccess:
         self._principals = principals
 
     def with_role(self, role: str) -> FrontGuard:
-        """Return the guard of clients that have no tokens."""
+        """Return the guard for clients that cannot send a token. They all get the rights of this role."""
         principal = FrontPrincipal(role, ())
 
         def find(access: Access) -> Principal:
@@ -74,7 +74,7 @@ class FrontGuard:
         self._access = access
         self._find = find
         self._principal = ANYBODY
-        self.check_read("", "")
+        self._require(())  # Refuses an invalid token before the first request.
 
     @property
     def principal(self) -> str:
@@ -83,7 +83,7 @@ class FrontGuard:
 
     @property
     def mark(self) -> str:
-        """End of the ids of its sessions."""
+        """The suffix that marks the id of a session as belonging to this principal."""
         return self._principal.mark
 
     def check(self, command: Command) -> Sequence[Need]:
@@ -97,9 +97,13 @@ class FrontGuard:
 
     def check_read(self, kind: str, name: str) -> None:
         """Raise Refused unless the client may read an object. Without a kind, check only its token."""
+        self._require([Need("read", kind, name)] if kind else ())
+
+    def _require(self, needs: Sequence[Need]) -> None:
+        """Look up the principal again, and raise Refused unless its token is valid and has these rights."""
         try:
             self._principal = self._find(self._access.node.machine.access)
-            require(self._principal, [Need("read", kind, name)] if kind else ())
+            require(self._principal, needs)
         except Problem as problem:
             raise self._refusal(problem) from None
 
@@ -124,20 +128,24 @@ class FrontGuard:
             self._access.waits.discard(check)
 
     def record(self, command: Command, needs: Sequence[Need], reply: Reply | None) -> None:
-        """Write the audit log. Without a reply, the client has disconnected."""
+        """Write a command to the audit log. `reply` is None if the client has disconnected before it arrived."""
         if not self._access.audit.covers(command, needs):
             return
-        (front, address), outcome, index = SENDER.get(), None, None
+        front, address = SENDER.get()
+        outcome, index = None, None
         if reply is None:
-            status, has_effect = ABANDONED_STATUS, True
+            status, may_have_effect = ABANDONED_STATUS, True
         elif isinstance(reply, RequestAnswered):
             outcome, index = reply.outcome, reply.index
             assert outcome is not None
-            status, has_effect = outcome.http_status, not outcome.changed_nothing
+            status, may_have_effect = outcome.http_status, not outcome.changed_nothing
         else:
-            status, has_effect = replies.from_error(reply.error).status, not reply.error.definite
+            status, may_have_effect = (
+                replies.from_error(reply.error).status,
+                not reply.error.definite,
+            )
         audit, principal = self._access.audit, self._principal
-        if has_effect:
+        if may_have_effect:
             audit.changed(
                 principal,
                 address,
@@ -152,7 +160,7 @@ class FrontGuard:
             audit.unchanged(principal, address, front, status)
 
     def _refusal(self, problem: Problem) -> CoterieError:
-        """Log a refusal, because most protocols cannot tell its reason to the client."""
+        """Return the error for a problem. Log a missing right, because most protocols cannot report it to the client."""
         (front, address), principal = SENDER.get(), self._principal
         if problem.code in replies.ACCESS_CODES:
             is_logged = self._access.audit.unchanged(principal, address, front, problem.status)

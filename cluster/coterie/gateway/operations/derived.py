@@ -38,7 +38,7 @@ def routes(
     operations: Iterable[Operation],
     views: Mapping[str, View],
     makers: Mapping[str, Make | None] | None = None,
-    more: Mapping[str, Mapping[str, Any]] | None = None,
+    overrides: Mapping[str, Mapping[str, Any]] | None = None,
 ) -> tuple[Route, ...]:
     """Return the routes of operations, in their order.
 
@@ -46,7 +46,7 @@ def routes(
         tag: heading in the OpenAPI document.
         views: the functions that create views, by method and path, for the operations that read.
         makers: the constructors of commands that cannot be derived from the request.
-        more: attributes of a route that its operation does not have, such as `seal`.
+        overrides: by method and path, attributes of a route that do not follow from its operation, such as `randomize`.
     """
     made = {
         operation.call: _read(tag, operation, views[operation.call])
@@ -54,7 +54,7 @@ def routes(
         else _write(tag, operation, (makers or {}).get(operation.call))
         for operation in operations
     }
-    made |= {call: replace(made[call], **values) for call, values in (more or {}).items()}
+    made |= {call: replace(made[call], **values) for call, values in (overrides or {}).items()}
     return tuple(made.values())
 
 

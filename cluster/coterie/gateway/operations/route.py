@@ -219,15 +219,15 @@ class Write(Route):
 
     Attributes:
         command: returns the command of a request; equal requests have equal commands.
-        seal: adds random values, such as the id of a FIFO ticket. It runs after the fingerprint
-            for the Idempotency-Key was computed.
-        issue: signs the pass in a successful response.
+        randomize: adds random values, such as the id of a FIFO ticket. It runs after the fingerprint
+            for the Idempotency-Key was computed, so that a repeat has the same fingerprint.
+        sign_pass: signs the pass in a successful response.
         renews: it extends a lease.
     """
 
     command: Callable[[ParsedRequest], Command]
-    seal: Callable[[Command], Command] | None = None
-    issue: Callable[[Response, Machine], Response] | None = None
+    randomize: Callable[[Command], Command] | None = None
+    sign_pass: Callable[[Response, Machine], Response] | None = None
     renews: bool = False
 
     @property

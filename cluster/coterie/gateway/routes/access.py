@@ -105,5 +105,5 @@ ROUTES = routes(
         "DELETE /v1/tokens/{id}": _delete_token,
     },
     # A client needs it most when it has no room for ordinary requests.
-    more={"GET /v1/usage": {"lane": Lane.KEEPALIVE}},
+    overrides={"GET /v1/usage": {"lane": Lane.KEEPALIVE}},
 )

@@ -38,7 +38,7 @@ from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.session_secrets import check_url, with_ids
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.replies.derived import problem_of, struct_of
-from coterie.gateway.routes.rooms import with_pass
+from coterie.gateway.routes.rooms import with_signed_pass
 from coterie.gateway.routes.schedules import check_cron_length
 from coterie.gateway.routes.tasks import DATA_JSON_BYTES_MAX
 from coterie.machine.machine import Machine
@@ -79,7 +79,7 @@ class _Calls:
 
     def __init__(self, routes: Iterable[Route]) -> None:
         self._by_operation: dict[str, Write] = {}
-        self._seals: dict[type[Command], Any] = {}
+        self._randomizers: dict[type[Command], Any] = {}
         atomic = Machine().checks
         self._atomic: dict[type[Command], str] = {}
         for route in routes:
@@ -87,8 +87,8 @@ class _Calls:
                 continue
             self._by_operation[route.operation] = route
             for kind in _commands_of(route):
-                if route.seal is not None:
-                    self._seals[kind] = route.seal
+                if route.randomize is not None:
+                    self._randomizers[kind] = route.randomize
                 if kind in atomic:
                     self._atomic[kind] = f"{route.method} {route.path}"
         self._router = Router((one.method, one.path, one) for one in self._by_operation.values())
@@ -142,14 +142,16 @@ class _Calls:
             commands.append(command)
         return Batch(tuple(commands), body.atomic)
 
-    def seal(self, command: Command) -> Command:
+    def randomize(self, command: Command) -> Command:
         """Add the random parts of commands, such as the id of a FIFO ticket."""
         batch = cast(Batch, command)
-        sealed = tuple(
-            single if (seal := self._seals.get(type(single))) is None else seal(single)
+        commands = tuple(
+            single
+            if (randomize := self._randomizers.get(type(single))) is None
+            else randomize(single)
             for single in batch.commands
         )
-        return msgspec.structs.replace(batch, commands=sealed)
+        return msgspec.structs.replace(batch, commands=commands)
 
     def _command(self, at: int, fields: dict[str, Any]) -> Command:
         where = f"commands[{at}]"
@@ -206,17 +208,19 @@ def routes(others: Iterable[Route]) -> tuple[Route, ...]:
             **route_fields("batch", OPERATION),
             answer=BatchDone,
             command=calls.command,
-            seal=calls.seal,
-            issue=_with_passes,
+            randomize=calls.randomize,
+            sign_pass=_with_signed_passes,
         ),
     )
 
 
-def _with_passes(answer: Response, machine: Machine) -> Response:
+def _with_signed_passes(answer: Response, machine: Machine) -> Response:
     """Sign the passes of waiting rooms."""
     done = cast(BatchDone, answer.body)
     answers = [
-        BatchResult(result.status, with_pass(Response(result.status, result.body), machine).body)
+        BatchResult(
+            result.status, with_signed_pass(Response(result.status, result.body), machine).body
+        )
         if isinstance(result.body, struct_of(RoomJoined))
         else result
         for result in done.answers

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import secrets
 import uuid
 from typing import Any, Final
@@ -33,10 +34,11 @@ from coterie.gateway.replies.derived import problem_of
 
 ID_BYTES: Final = 16
 TIMEOUT_MS_MAX: Final = 366 * 86_400_000
+_POSITION: Final = re.compile(r"[0-9]{1,19}")
 
 
 def create(request: ParsedRequest) -> CreateFifo:
-    """Return the command that creates a queue, with an empty name if the client sent none."""
+    """Return the command that creates a queue, with an empty name if the client sent none; see `with_random_name`."""
     body: Create = request.body
     return CreateFifo(
         fifo="" if body.name is None else check_name(body.name, "name"),
@@ -50,7 +52,7 @@ def create(request: ParsedRequest) -> CreateFifo:
     )
 
 
-def with_name(command: Command) -> Command:
+def with_random_name(command: Command) -> Command:
     """Choose a random name for a queue without one."""
     assert isinstance(command, CreateFifo)
     return command if command.fifo else replace(command, fifo=secrets.token_hex(ID_BYTES))
@@ -62,7 +64,7 @@ def delete(request: ParsedRequest) -> DeleteFifo:
 
 
 def take(request: ParsedRequest) -> JoinFifo:
-    """Return the command that takes a ticket, still without its id."""
+    """Return the command that takes a ticket, still without its id; see `with_random_ticket`."""
     body: Take = request.body
     timeouts = {
         f"{field}_ms": _timeout_ms(value, field)
@@ -73,8 +75,8 @@ def take(request: ParsedRequest) -> JoinFifo:
     return JoinFifo(name_in(request, "fifo"), "", note=note, **timeouts)  # type: ignore[arg-type]  # all are timeouts
 
 
-def with_ticket(command: Command) -> Command:
-    """Choose a random ticket. Its owner needs nothing else to use it."""
+def with_random_ticket(command: Command) -> Command:
+    """Choose a random id for a ticket. The id is a secret: any client that knows it can use the ticket."""
     return replace(command, ticket=str(uuid.UUID(secrets.token_hex(ID_BYTES), version=4)))
 
 
@@ -98,15 +100,15 @@ def show(context: ReadContext, request: ParsedRequest) -> FifoView:
     """Return one queue and a page of its tickets."""
     name, fifos = name_in(request, "fifo"), context.machine.fifos
     after = request.query["after"]
-    if after is not None and not (after.isascii() and after.isdigit() and len(after) < 20):
+    if after is not None and not _POSITION.fullmatch(after):
         raise bad_request("after", "is not a valid position; use `next` of the previous page")
     summary = fifos.view(name, context.now_ms)
     if summary is None:
         raise problem_of(FifoNotFound(name))
     limit = request.query["limit"]
     turns = fifos.turns(name, context.now_ms, after=int(after or 0), limit=limit + 1)
-    tickets, following = page(((str(number), turn) for number, turn in turns.items()), limit)
-    return FifoView(**asdict(summary), tickets=tickets, next=following)
+    tickets, next_page = page(((str(number), turn) for number, turn in turns.items()), limit)
+    return FifoView(**asdict(summary), tickets=tickets, next=next_page)
 
 
 def _timeout_ms(value: Any, field: str) -> int:
@@ -127,9 +129,9 @@ ROUTES = routes(
         "POST /v1/fifos/{fifo}/tickets": take,
         "DELETE /v1/fifos/{fifo}/tickets/{ticket}": leave,
     },
-    more={
-        "POST /v1/fifos": {"seal": with_name},
-        "POST /v1/fifos/{fifo}/tickets": {"seal": with_ticket},
+    overrides={
+        "POST /v1/fifos": {"randomize": with_random_name},
+        "POST /v1/fifos/{fifo}/tickets": {"randomize": with_random_ticket},
         "POST /v1/fifos/{fifo}/tickets/{ticket}/wait": {"is_urgent": True},
     },
 )

@@ -297,5 +297,5 @@ ROUTES = routes(
         "POST /v1/tubes/{tube}/jobs/delete": delete_many,
         "PUT /v1/tubes/{tube}": set_tube,
     },
-    more={"GET /v1/jobs/{job}": {"pending": unfinished}},
+    overrides={"GET /v1/jobs/{job}": {"pending": unfinished}},
 )

@@ -41,9 +41,11 @@ CHALLENGE: Final = 'Bearer realm="coterie waiting room"'
 
 
 def set_room(request: ParsedRequest) -> SetRoom:
-    """Return the command of a request."""
+    """Return the command that creates or changes a room."""
     body, named = SetRoom.settings.split(request.body)
-    interval, opens_at = request.body.window_interval, if_named(body.opens_at, 0)
+    # From the original body, in which a missing interval (KEEP) differs from null.
+    interval = request.body.window_interval
+    opens_at = if_named(body.opens_at, 0)
     rate, interval_ms = None, None
     if body.rate is not None:
         if body.window_size is not None or interval is not KEEP:
@@ -81,7 +83,7 @@ def with_secrets(command: Command) -> Command:
     return replace(command, secret=secrets.token_bytes(32), seed=secrets.randbits(62))
 
 
-def with_pass(response: Response, machine: Machine) -> Response:
+def with_signed_pass(response: Response, machine: Machine) -> Response:
     """Sign the pass in the response to a join."""
     body: Any = response.body
     # If the room has been deleted in the meantime, the pass is not valid anywhere.
@@ -151,11 +153,11 @@ ROUTES = routes(
         "GET /v1/rooms/{room}": show,
         "GET /v1/rooms": page_of("rooms", RoomPage),
     },
-    {"PUT /v1/rooms/{room}": set_room},
-    more={
-        "PUT /v1/rooms/{room}": {"seal": with_secrets},
+    makers={"PUT /v1/rooms/{room}": set_room},
+    overrides={
+        "PUT /v1/rooms/{room}": {"randomize": with_secrets},
         "GET /v1/rooms/{room}/key": {"verb": "admin"},
-        "POST /v1/rooms/{room}/join": {"issue": with_pass},
+        "POST /v1/rooms/{room}/join": {"sign_pass": with_signed_pass},
         "GET /v1/rooms/{room}/status": {"wants_pass": True, "is_open": True},
     },
 )
