@@ -34,6 +34,7 @@ from coterie.cli.support.options import (
 from coterie.cli.support.strict import refuse_option
 from coterie.client.rpc.process_name import process_name
 
+# The key in `click.Context.meta` by which `HoldingCommand` tells `hold` that the name was left out.
 _HAS_NO_NAME = f"{__name__}.has_no_name"
 # The options that also apply to a hold that is acquired already.
 _WITH_HANDLE = {"--hold", "--reach", "--endpoints", "--ca", "--cert", "--cert-key"}
@@ -84,13 +85,18 @@ class HoldingCommand(WrapperCommand):
     """A command whose first argument can be replaced by a handle."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Add an empty name if there are only options before `--`: the program is never the name."""
+        """Insert an empty name if it is left out, as in `coterie lock --hold HANDLE -- ./backup.sh`.
+
+        Otherwise, click would take the program for the name.
+        """
         before = args[: args.index("--")] if "--" in args else args
         has_handle = VARIABLE in os.environ or any(
             word.partition("=")[0] == "--hold" for word in before
         )
-        ctx.meta[_HAS_NO_NAME] = (has_handle or "--" in args) and not self._wrapped(["", *before])
-        return super().parse_args(ctx, ["", *args] if ctx.meta[_HAS_NO_NAME] else args)
+        has_only_options = not self._positionals(before)
+        has_no_name = has_only_options and (has_handle or "--" in args)
+        ctx.meta[_HAS_NO_NAME] = has_no_name
+        return super().parse_args(ctx, ["", *args] if has_no_name else args)
 
 
 # The options that `lock`, `semaphore` and `claim` share.
@@ -166,7 +172,8 @@ def hold(
         refuse_handles(name)
         refuse_option("--hold", "replaces the name; use: --hold HANDLE -- COMMAND")
         handle = Handle(kind, name, wanted, ttl_ms)
-        # Not for units and tickets: their name can also ask for further ones.
+        # A second acquire of the lock in COTERIE_HOLD would wait for itself, so use that hold. With a
+        # semaphore or a resource, the same name can also be a request for more units or tickets.
         if kind == "lock" and (held := inherited_handle()) and held.has_lock(name, wanted["mode"]):
             refuse_option("--at-least", f"has no effect on the lock of {VARIABLE}")
             handle = held
@@ -218,6 +225,6 @@ def command(name: str, shared: bool, note: str | None, **options: Any) -> None:
         "lock",
         name,
         {"mode": "shared" if shared else None, "note": note},
-        lambda held, _: {"COTERIE_LOCK": name or held},
+        lambda name_in_handle, _: {"COTERIE_LOCK": name or name_in_handle},
         **options,
     )

@@ -288,29 +288,29 @@ class WrapperCommand(click.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Reject options after the command if `--` is missing: it is unclear whose they are."""
-        words = [] if "--" in args else self._wrapped(args)
+        starts = [] if "--" in args else self._positionals(args)
+        # The first positional argument is the name, and the wrapped command begins with the second.
+        words = args[starts[1] :] if len(starts) > 1 else []
         if any(word.startswith("-") and word != "-" for word in words):
             example = " ".join(("…", "--", *words[:2]))
             ctx.fail(f"options after the command need -- before the command: {example} …")
         return super().parse_args(ctx, args)
 
-    def _wrapped(self, args: Sequence[str]) -> list[str]:
-        """Return the wrapped command with its arguments: all from the second positional on."""
+    def _positionals(self, args: Sequence[str]) -> list[int]:
+        """Return the indexes of the arguments that are neither an option nor its value."""
         valued = {
             flag
             for option in self.params
             if isinstance(option, click.Option) and not option.is_flag
             for flag in option.opts
         }
-        positionals, words = 0, iter(enumerate(args))
+        found, words = [], iter(enumerate(args))
         for at, word in words:
             if word in valued:
                 next(words, None)
             elif not word.startswith("-"):
-                positionals += 1
-                if positionals == 2:
-                    return list(args[at:])
-        return []
+                found.append(at)
+        return found
 
 
 def echo_err(text: str) -> None:

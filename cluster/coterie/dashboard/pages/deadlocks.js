@@ -1,6 +1,6 @@
 // Deadlocks as graphs: sessions and objects in a ring, with the same steps as text.
 
-import { client, nameOf, revokeSession } from "../clients.js";
+import { sessionLink, nameOf, revokeSession } from "../sessions.js";
 import { count, shorten } from "../format.js";
 import { hint, html } from "../ui.js";
 
@@ -21,7 +21,7 @@ export function deadlock({ likely, circle, sessions }) {
   const steps = circle.map(
     ({ session, want, blocked_by }) => html`
     <li key=${session}>
-      <span>${client(session)} waits for <b>${objectOf(want)}</b>, blocked by ${client(blocked_by)}</span>
+      <span>${sessionLink(session)} waits for <b>${objectOf(want)}</b>, blocked by ${sessionLink(blocked_by)}</span>
       ${revokeSession(session)}
     </li>`,
   );

@@ -2,7 +2,7 @@
 
 import { button, field } from "../actions.js";
 import { PAGE_SIZE, Problem } from "../api.js";
-import { client } from "../clients.js";
+import { sessionLink } from "../sessions.js";
 import { count, duration, number, payload, sentence, shorten, time } from "../format.js";
 import { changed, current, href } from "../route.js";
 import { findJobs, forgetSearch } from "../search.js";
@@ -324,7 +324,7 @@ export function retryFacts(retry) {
 const stateOf = ({ state, suspect, session, worker, time_left_ms, blocked_by }) => [
   badge(state, TONES[state]),
   suspect && [" ", badge("suspect", "warning")],
-  small(session ? ["by ", client(session)] : worker && `by ${worker}`),
+  small(session ? ["by ", sessionLink(session)] : worker && `by ${worker}`),
   small(
     blocked_by && [
       "blocked by ",

@@ -1,7 +1,7 @@
 // The first page: what needs attention now, and the charts of all tubes, pools and rooms.
 
 import { request } from "../api.js";
-import { client } from "../clients.js";
+import { sessionLink } from "../sessions.js";
 import { count, number } from "../format.js";
 import { may } from "../rights.js";
 import { allTrends } from "../trends.js";
@@ -71,7 +71,7 @@ function deadlockLines(deadlocks) {
     .map(({ likely, sessions }) => [
       likely ? "Deadlock" : "Possible deadlock",
       likely ? "bad" : "warning",
-      ["Sessions ", sessions.map((id, at) => [at > 0 && " and ", client(id)]), " wait for each other"],
+      ["Sessions ", sessions.map((id, at) => [at > 0 && " and ", sessionLink(id)]), " wait for each other"],
     ]);
   const more = deadlocks.length - lines.length;
   return more ? [...lines, ["Deadlock", "bad", link(`And ${number(more)} more`, "locks", {})]] : lines;

@@ -2,7 +2,7 @@
 
 import { button } from "../actions.js";
 import { PAGE_SIZE, Problem } from "../api.js";
-import { client, revokeGrant } from "../clients.js";
+import { sessionLink, revokeGrant } from "../sessions.js";
 import { count, duration, number, relative } from "../format.js";
 import { trendsOf } from "../trends.js";
 import {
@@ -65,7 +65,7 @@ export async function pool(reader, { name = "", after }) {
     section(
       sessions.length > PAGE_SIZE ? `First ${PAGE_SIZE} workers` : "Workers",
       table(sessions.slice(0, PAGE_SIZE), (worker) => worker.session, {
-        Session: (worker) => client(worker.session),
+        Session: (worker) => sessionLink(worker.session),
         Running: (worker) => amount(worker.held),
         "Fair share": (worker) => amount(worker.share),
         Joined: (worker) => `${duration(worker.joined_for_ms)} ago`,
@@ -97,7 +97,7 @@ const tasks = (pool, views) =>
     ],
     State: ({ state, holder, held_for_ms, delayed_for_ms }) => [
       badge(state === "held" ? "running" : state, TONES[state]),
-      small(holder && ["on ", client(holder), ` for ${duration(held_for_ms)}`]),
+      small(holder && ["on ", sessionLink(holder), ` for ${duration(held_for_ms)}`]),
       small(delayed_for_ms && `${duration(delayed_for_ms)} left`),
     ],
     Attempts: (task) => amount(task.attempts),

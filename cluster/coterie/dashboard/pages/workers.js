@@ -1,6 +1,6 @@
 // The workers of tubes and pools, with their jobs and tasks.
 
-import { client } from "../clients.js";
+import { sessionLink } from "../sessions.js";
 import { duration, number } from "../format.js";
 import { badge, facts, filter, heading, hint, html, link, nothing, notice, small, table } from "../ui.js";
 import { some } from "./locks.js";
@@ -30,7 +30,7 @@ export async function workers(reader, { prefix }) {
       }),
     table(rows, ([key]) => key, {
       Worker: ([, [{ session, worker }]]) =>
-        session ? [client(session), small(worker)] : (worker ?? "Workers without a name"),
+        session ? [sessionLink(session), small(worker)] : (worker ?? "Workers without a name"),
       State: ([, all]) => (all.some(isWork) ? badge("busy", "good") : badge("idle")),
       "Works for": ([, all]) =>
         some([...Map.groupBy(all, ({ tube, pool }) => `${tube}\n${pool}`).values()], ([one]) => source(one)),

@@ -1,4 +1,7 @@
-// Sessions wherever they appear: by their names instead of their ids, with the buttons that revoke.
+// How all pages show a session: by its name instead of its id, and with buttons to revoke it or its grants.
+//
+// Responses contain only the ids of sessions. `nameOf` collects these while a page is built, and `loadNames`
+// reads their names before the page is rendered.
 
 import { h } from "preact";
 import { button } from "./actions.js";
@@ -7,7 +10,7 @@ import { may } from "./rights.js";
 import { code, html, link, small } from "./ui.js";
 
 const IDS_PER_REQUEST = 100;
-/** For each session. The parameter `entries` also limits its revoked grants. */
+/** How many revoked grants are read for each session. */
 const REVOKED_MAX = 20;
 const KNOWN_MAX = 10_000;
 /** The kind in a right, for each collection that has grants. */
@@ -19,7 +22,7 @@ const RIGHTS = {
 };
 
 /**
- * The name of a session never changes, so only the views of holders are read again.
+ * The sessions that were read, by id. A name never changes, so only those in `holders` are read again.
  * @type {Map<string, Api.SessionView>}
  */
 const views = new Map();
@@ -29,7 +32,7 @@ const views = new Map();
  */
 const wanted = new Set();
 /**
- * Those among them whose revocations are shown.
+ * Sessions on that page with a grant that can be revoked. Their revocations can change.
  * @type {Set<string>}
  */
 const holders = new Set();
@@ -50,7 +53,7 @@ const Name = ({ id, format }) => format(views.get(id)?.name ?? id);
  * Return a link to a session.
  * @param {string | null} id
  */
-export const client = (id) => (id ? link(nameOf(id), "session", { id }) : NONE);
+export const sessionLink = (id) => (id ? link(nameOf(id), "session", { id }) : NONE);
 
 /**
  * Read the names and revocations that the page needs.
@@ -83,7 +86,7 @@ export function partOf({ kind, part, units }) {
 }
 
 /**
- * Return the button that revokes a grant, and what its revocation waits for.
+ * Return the button that revokes a grant, followed by a note if the grant is already revoked.
  * @param {keyof typeof RIGHTS} collection
  * @param {string} name
  * @param {{session: string | null, token: number | null}} holder
