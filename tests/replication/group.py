@@ -18,7 +18,6 @@ from typing import Any
 
 from pysyncobj import syncobj
 
-from coterie.replication.application import ProposalResult
 from coterie.replication.base import MEMBERS
 from coterie.replication.engine import Engine, EngineSettings, RestartNeeded, use_clock
 from coterie.storage.journal import Journal
@@ -40,30 +39,21 @@ class FakeMachine:
     Attributes:
         log: (index, payload) of the state; the payload of an empty entry is None.
         applied: all calls of `apply` since the start, in order.
-        raise_on: payload for which `apply` raises. raise_on_outcome: payload for whose outcome the
-            callback raises.
+        raise_on: payload for which `apply` raises.
     """
 
     def __init__(self) -> None:
         self.log: list[tuple[int, bytes | None]] = []
         self.applied: list[tuple[int, bytes]] = []
         self.queue: deque[bytes] = deque()
-        self.outcomes: list[tuple[bytes, ProposalResult]] = []
         self.loads: list[int] = []
         self.has_copy = False
         self.raise_on: bytes | None = None
-        self.raise_on_outcome: bytes | None = None
 
     @property
     def payloads(self) -> list[bytes]:
         """Return the contents of the state, without empty entries."""
         return [payload for _, payload in self.log if payload is not None]
-
-    def outcome_of(self, payload: bytes) -> ProposalResult | None:
-        """Return the outcome of a payload, or None. It must not be reported twice."""
-        said = [outcome for known, outcome in self.outcomes if known == payload]
-        assert len(said) <= 1, f"{payload!r} was settled more than once: {said}"
-        return said[0] if said else None
 
     # Called by the engine.
 
@@ -113,11 +103,6 @@ class FakeMachine:
 
     def next_payload(self) -> bytes | None:
         return self.queue.popleft() if self.queue else None
-
-    def on_outcome(self, payload: bytes, outcome: ProposalResult) -> None:
-        self.outcomes.append((payload, outcome))
-        if payload == self.raise_on_outcome:
-            raise ArithmeticError(f"callback of {payload!r}")
 
 
 class ManualDumper:

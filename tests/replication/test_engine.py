@@ -17,7 +17,6 @@ from unittest.mock import Mock
 import pytest
 
 from coterie.api.schema.levels import LevelNotSupported
-from coterie.replication.application import ProposalResult
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
 from coterie.replication.library import use_clock
@@ -916,14 +915,6 @@ def test_a_single_node_serves_reads_and_writes(make: Make) -> None:
 # ---- commands: G9, G10 ----------------------------------------------------------------------
 
 
-def test_a_proposal_that_commits_is_ok(make: Make) -> None:
-    """It is reported once, after the entry was applied."""
-    group = make()
-    group.elect("a")
-    group.commit(*numbered(3))
-    assert group.machine("a").outcomes == [(payload, ProposalResult.OK) for payload in numbered(3)]
-
-
 def test_a_follower_takes_no_command(make: Make) -> None:
     """Its queue is unchanged; forwarding happens above Raft."""
     group = make()
@@ -931,7 +922,6 @@ def test_a_follower_takes_no_command(make: Make) -> None:
     group.propose("b", b"x")
     group.run(0.5)
     assert list(group.machine("b").queue) == [b"x"]
-    assert group.machine("b").outcomes == []
 
 
 def test_a_leader_takes_no_command_before_its_term_has_begun(make: Make) -> None:
@@ -1013,17 +1003,15 @@ def test_a_read_waits_for_a_heartbeat_and_not_for_a_notice(make: Make) -> None:
     assert ready == []
 
 
-def test_an_overwritten_proposal_ends_discarded(make: Make) -> None:
-    """It certainly did not happen: an entry of another leader replaced it."""
+def test_an_overwritten_proposal_is_not_applied(make: Make) -> None:
+    """An entry of another leader replaced it."""
     group = make()
     engine = group.elect("a")
     group.isolate("a")
     group.propose("a", b"lost")
     group.until(lambda: group.leader in ("b", "c"), within=3.0)
-    assert group.machine("a").outcomes == []
     group.heal()
     group.until(group.is_level)
-    assert group.machine("a").outcome_of(b"lost") is ProposalResult.DISCARDED
     assert b"lost" not in group.machine("a").payloads
     assert engine.role == "follower"
 
@@ -1040,20 +1028,8 @@ def test_a_payload_is_appended_although_the_process_is_paused(make: Make) -> Non
     assert engine.last_index == before + 1
 
 
-def test_a_proposal_of_a_deposed_leader_can_end_unknown(make: Make) -> None:
-    """It is in the log of a former leader, and may be in others."""
-    group = make()
-    engine = group.elect("a")
-    group.isolate("a")
-    group.propose("a", b"adrift")
-    group.until(lambda: not engine.is_leader)
-    assert group.machine("a").outcome_of(b"adrift") is None
-    group.run(group.settings.election_max + 0.1)
-    assert group.machine("a").outcome_of(b"adrift") is ProposalResult.UNKNOWN
-
-
-def test_a_proposal_of_a_deposed_leader_that_was_committed_after_all_ends_ok(make: Make) -> None:
-    """The next leader has the entry, although the library reports a failure."""
+def test_a_proposal_of_a_deposed_leader_can_still_be_committed(make: Make) -> None:
+    """The next leader has the entry."""
     group = make()
     engine = group.elect("a")
     group.drop(carries(AppendResponse, target="a"))
@@ -1068,10 +1044,10 @@ def test_a_proposal_of_a_deposed_leader_that_was_committed_after_all_ends_ok(mak
     group.heal()
     group.until(group.is_level)
     assert engine.role == "follower"
-    assert group.machine("a").outcome_of(b"kept") is ProposalResult.OK
+    assert group.machine("a").payloads == [b"kept"]
 
 
-def test_every_proposal_of_a_deposed_leader_is_settled_also_by_a_snapshot(make: Make) -> None:
+def test_a_snapshot_replaces_the_proposals_of_a_deposed_leader(make: Make) -> None:
     """The snapshot replaces its log, and is shorter."""
     group = make(settings=SMALL)
     engine = group.elect("a")
@@ -1085,16 +1061,11 @@ def test_every_proposal_of_a_deposed_leader_is_settled_also_by_a_snapshot(make: 
     assert leader is not None
     group.propose(leader, *numbered(45, "kept"))
     group.until(lambda: not group.machine(leader).queue and group.engine(leader).first_index > 20)
-    assert engine.snapshots_installed == 0 and group.machine("a").outcomes == []
+    assert engine.snapshots_installed == 0
     group.heal()
     group.until(group.is_level)
     assert engine.snapshots_installed == 1
     group.run(2.0)
-    for payload in numbered(90, "lost"):
-        assert group.machine("a").outcome_of(payload) in (
-            ProposalResult.UNKNOWN,
-            ProposalResult.DISCARDED,
-        )
     assert group.machine("a").payloads == numbered(45, "kept")
 
 
@@ -1110,22 +1081,6 @@ def test_an_exception_in_apply_comes_out_of_the_round(make: Make) -> None:
     group.restart("b")
     group.until(group.is_level)
     assert group.machine("b").payloads == [b"bad", b"good"]
-
-
-def test_an_exception_in_a_callback_applies_nothing_twice(make: Make) -> None:
-    """It ends the process like any internal error; the state contains the entry once."""
-    group = make()
-    group.elect("a")
-    group.machine("a").raise_on_outcome = b"odd"
-    group.propose("a", b"odd")
-    with pytest.raises(ArithmeticError):
-        group.run(1.0)
-    assert group.machine("a").payloads.count(b"odd") == 1
-    group.restart("a")
-    group.until(group.is_level)
-    group.commit(b"even")
-    for name in group.names:
-        assert group.machine(name).payloads == [b"odd", b"even"]
 
 
 def test_an_oversized_payload_is_refused(make: Make) -> None:
@@ -1756,7 +1711,7 @@ def test_leadership_is_handed_over_under_load_without_unknown_outcomes(make: Mak
     assert told == [None]
     assert group.engine("c").term == term + 1
     group.until(group.is_level)
-    assert {outcome for _, outcome in group.machine("a").outcomes} == {ProposalResult.OK}
+    assert group.machine("a").payloads == group.machine("c").payloads
     assert len(group.machine("a").queue) >= 1
 
 
@@ -1842,7 +1797,7 @@ def test_a_hand_over_times_out_and_the_leader_continues(make: Make) -> None:
     group.run(0.05)
     assert told == ["transfer_timed_out"]
     assert engine.is_leader
-    assert group.machine("a").outcome_of(b"x") is ProposalResult.OK
+    assert group.machine("a").payloads == [b"x"]
 
 
 def test_a_hand_over_waits_until_the_target_has_caught_up(make: Make) -> None:

@@ -189,6 +189,19 @@ def test_members_of_a_removed_entry_are_taken_back(make: Make) -> None:
     assert answers == ["unknown"]
 
 
+def test_a_change_of_a_deposed_leader_without_contact_ends_unknown(make: Make) -> None:
+    """It is in the log of a former leader, and may be in others."""
+    group = make(4, founders=3)
+    engine = group.elect("a")
+    group.isolate("a")
+    answers: list[str | None] = []
+    engine.change_members(with_node(now(group), "d", is_voter=False), answers.append)
+    group.until(lambda: not engine.is_leader)
+    assert answers == []
+    group.run(group.settings.election_max + 0.1)
+    assert answers == ["unknown"]
+
+
 @pytest.mark.parametrize("snapshot", [False, True])
 def test_members_are_found_again_after_a_restart(make: Make, snapshot: bool) -> None:
     """In the journal or in the snapshot; also in one that a new node receives."""

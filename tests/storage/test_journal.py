@@ -72,19 +72,16 @@ def indexes(journal: Journal) -> list[int]:
 # ---- the interface --------------------------------------------------------------------------
 
 
-def test_a_new_journal_is_vacant(restart: Restart) -> None:
-    """So an erased disk is not mistaken for a short log."""
+def test_a_new_journal_is_empty(restart: Restart) -> None:
+    """Also after a restart."""
     journal = Journal.open(restart())
-    assert journal.vacant
     assert len(journal) == 0
     assert (journal.getCurrentTerm(), journal.getVotedForNodeId()) == (0, None)
     assert (journal.dirty, journal.hard_state_changed) == (False, False)
     assert journal.getRaftCommitIndex() == 1
     journal.close()
     journal = Journal.open(restart())
-    assert journal.vacant
-    journal.setCurrentTerm(1, None)
-    assert not journal.vacant
+    assert (len(journal), journal.getCurrentTerm(), journal.getVotedForNodeId()) == (0, 0, None)
     journal.close()
 
 

@@ -16,7 +16,6 @@ from coterie.node.peers import Send
 from coterie.node.replica import Replica
 from coterie.node.requests import Requests
 from coterie.node.settings import Counters, NodeSettings
-from coterie.replication.application import ProposalResult
 from coterie.replication.engine import Engine
 from coterie.wire.frames import Forward, ForwardRefused
 
@@ -115,9 +114,6 @@ class Proposer:
         self._counters.entries_pipelined += self._engine.last_index > self._engine.commit_index
         self._counters.commands_sealed += sealed.requests
         return sealed.payload
-
-    def on_outcome(self, payload: bytes, outcome: ProposalResult) -> None:
-        """Do nothing: every node repeats its requests without an outcome under the same ids."""
 
     def due_in(self, now: float, *, has_new: bool) -> float:
         """Return the seconds until the next round of a leader; infinite if only a message can make it necessary.

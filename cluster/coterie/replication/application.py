@@ -2,23 +2,10 @@
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Iterable
 from typing import Any, Protocol
 
 from coterie.wire.members import Members
-
-
-class ProposalResult(enum.Enum):
-    """The outcome of a proposal; it determines whether the caller may repeat it."""
-
-    OK = "ok"
-    """Committed and applied on this node."""
-    DISCARDED = "discarded"
-    """Certainly overwritten by an entry of another leader."""
-    UNKNOWN = "unknown"
-    """In the log when this node lost its leadership: it may still commit. Repeat it with the same
-    id."""
 
 
 class Application(Protocol):
@@ -82,7 +69,7 @@ class Source(Protocol):
     def next_payload(self) -> bytes | None:
         """Return the payload for the next entry, or None. The leader calls this when it can append
         an entry.
-        """
 
-    def on_outcome(self, payload: bytes, outcome: ProposalResult) -> None:
-        """Report the outcome of a payload returned by `next_payload`."""
+        The engine does not report what becomes of the entry. Each node sends its requests to every new
+        leader until it sees their outcomes.
+        """

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 import msgspec
 from pysyncobj.config import FAIL_REASON
 
-from coterie.replication.application import Application, ProposalResult, Source
+from coterie.replication.application import Application, Source
 from coterie.replication.base import MEMBERS, NO_OP, REGULAR, EngineSettings
 from coterie.replication.catchup import RestartNeeded
 from coterie.replication.elections import Elections
@@ -56,7 +56,6 @@ __all__ = [
     "Engine",
     "EngineSettings",
     "FirstState",
-    "ProposalResult",
     "RestartNeeded",
     "check_library",
     "use_clock",
@@ -473,9 +472,7 @@ class Engine(Elections):
             self.journal.sync()
 
     def _SyncObj__deleteEntriesFrom(self, index: int) -> None:
-        """A newer leader overwrites the end of this log: proposals in it are certainly discarded
-        (G10).
-        """
+        """A newer leader overwrites the end of this log, so a change of the members in that part fails."""
         waiting = self._SyncObj__commandsWaitingCommit
         for position in [i for i in waiting if i >= index]:
             for _, callback in waiting.pop(position):
@@ -531,7 +528,8 @@ class Engine(Elections):
             on_done(None if reason == FAIL_REASON.SUCCESS else "unknown")
 
         command = MEMBERS + encode_members(members)
-        self._append(command, on_outcome)
+        self._append(command)
+        self._SyncObj__commandsWaitingCommit[self.last_index].append((self.term, on_outcome))
         self._note_members(self.last_index, command)
         self._follow_members()
         self._sync_if_alone()
@@ -585,21 +583,16 @@ class Engine(Elections):
                 f"a payload of {len(payload)} bytes was split; entries must never be split"
             )
 
-        def on_outcome(_: object, reason: int) -> None:
-            source.on_outcome(payload, _OUTCOMES[reason])
-
-        self._append(REGULAR + payload, on_outcome)
+        self._append(REGULAR + payload)
         self._leading.notices.appended(self._now())
         self._SyncObj__sendAppendEntries()
         if not self._voters:
             # In a cluster of one node, the flush of this round commits the entry.
             self.tick_wanted = True
 
-    def _append(self, command: bytes, on_outcome: Callable[[object, int], None]) -> None:
+    def _append(self, command: bytes) -> None:
         """Append an entry. The library's queue is not used, because it keeps commands after a pause."""
-        index = self.last_index + 1
-        self.journal.add(command, index, self.term)
-        self._SyncObj__commandsWaitingCommit[index].append((self.term, on_outcome))
+        self.journal.add(command, self.last_index + 1, self.term)
 
     def _SyncObj__applyLogEntries(self) -> bool:
         """Apply a limited number of entries, because heartbeats must continue, also after a
@@ -661,12 +654,6 @@ class Engine(Elections):
 
 _AS_IN_APPEND = itemgetter(1, 2, 0)
 """Converts an entry of the journal to (index, term, command)."""
-
-_OUTCOMES = {
-    FAIL_REASON.SUCCESS: ProposalResult.OK,
-    FAIL_REASON.DISCARDED: ProposalResult.DISCARDED,
-    FAIL_REASON.UNKNOWN_OUTCOME: ProposalResult.UNKNOWN,
-}
 
 _HANDLERS: dict[type[RaftMessage], Callable[[Engine, Peer, Any], None]] = {
     Append: Engine._on_append,

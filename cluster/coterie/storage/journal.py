@@ -307,11 +307,6 @@ class Journal(list["Entry"]):
         """The highest commit index that is recorded or buffered; 0 if there is none."""
         return self._floor
 
-    @property
-    def vacant(self) -> bool:
-        """Whether it has no entry, term or vote: the journal is new, or the disk was erased."""
-        return not self and self._term == 0 and self._vote is None
-
     # ---- pysyncobj's interface --------------------------------------------------------------
 
     def add(self, command: bytes, idx: int, term: int) -> None:

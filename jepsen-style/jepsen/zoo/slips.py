@@ -119,8 +119,8 @@ PLANTS: Final = (
         Engine,
         "_checkCommandsToApply",
         (
-            "self._append(REGULAR + payload, on_outcome)",
-            "self._applyCommand(REGULAR + payload, on_outcome); super()._checkCommandsToApply()",
+            "self._append(REGULAR + payload)",
+            "self._applyCommand(REGULAR + payload, None); super()._checkCommandsToApply()",
         ),
         AHEAD,
         DUE,
