@@ -252,7 +252,7 @@ format: $(TESTING) ## let ruff format and fix what it can
 	@$(BIN)/ruff format .
 
 .PHONY: generate
-generate: $(TESTING) ## update all generated files after a change of the API, the settings, the commands or an example
+generate: $(TESTING) ## update all generated files after a change of the API, the settings, the commands or an example; runs some tests
 	@$(BIN)/python cluster/generate.py
 	@$(BIN)/python -m tests.gateway.record_answers
 	@$(BIN)/python -m tests.wire.record_levels

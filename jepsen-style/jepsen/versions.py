@@ -168,6 +168,10 @@ def copy_with(folder: Path, changes: tuple[Change, ...]) -> Path:
     for name, old, new in changes:
         file = package / name
         text = file.read_text(encoding="utf-8")
-        assert text.count(old) == 1, f"{name}: {old!r}"
+        assert text.count(old) == 1, (
+            f"cannot build another version for this test: {old!r} occurs {text.count(old)} times in "
+            f"cluster/coterie/{name}; expected once. If you have edited that file, your change is "
+            "probably fine: adapt this text in jepsen-style/jepsen/versions.py, or in the test that passes it"
+        )
         file.write_text(text.replace(old, new), encoding="utf-8")
     return folder

@@ -181,6 +181,11 @@ def main() -> None:
                 "FORMAT in cluster/coterie/version.py, and add the last commit to LAST_COMMITS. If you have "
                 "raised it since your last push, run: make generate SAME_FORMAT=1"
             )
+    print(
+        f"recording {file_of(level, 'log').name}: this runs the unit tests of the state machine to collect "
+        "their logs, which takes a few minutes. A test that fails here does not stop it.",
+        flush=True,
+    )
     level_logs.record(file_of(level, "log"))
     file_of(level).write_text(content(level))
 
