@@ -334,14 +334,14 @@ class Jobs(WallTimePrimitive):
             )
             if command.delay_ms is None and at_ms is None:
                 delay_ms = failures.backoff_ms(job)
-        elif not delay_ms and not reservation.is_front:
-            job.counters.quick_releases += 1
-            if job.counters.quick_releases > limits.QUICK_RELEASES_MAX:
-                delay_ms, at_ms = limits.QUICK_RELEASE_DELAY_MS, None
-                store.order.send_back(job)
-        elif job.counters.releases > 1 and not reservation.is_front:
+        elif not reservation.is_front:
+            if not delay_ms:
+                job.counters.quick_releases += 1
+                if job.counters.quick_releases > limits.QUICK_RELEASES_MAX:
+                    delay_ms, at_ms = limits.QUICK_RELEASE_DELAY_MS, None
             # Many postponed jobs would starve the jobs behind them. The first release may be that of a stop.
-            store.order.send_back(job)
+            if delay_ms and job.counters.releases > 1:
+                store.order.send_back(job)
         job.delay_ms = delay_ms
         if command.error is None:
             store.report(job, reservation, "released")
