@@ -14,15 +14,16 @@ from django.utils import timezone
 from coterie.api.jobs import HTTP_BODY_BYTES_MAX
 from coterie.api.limits import NAME_BYTES_MAX, WALL_MS_MAX
 from coterie.api.schema.converting import convert
-from coterie.api.schema.durations import ms_of
-from coterie.client.functions.declarations import as_request, optional_ms
+from coterie.api.schema.durations import ms_of, optional_ms
+from coterie.api.schema.fields import is_printable_name
+from coterie.client.functions.declarations import as_request
 from coterie.client.rpc import operations
 from coterie.client.rpc.payloads import payload_of
 from coterie.client.rpc.requests import ApiRequest
 from coterie.client.rpc.responses import JobPut
 from coterie.client.rpc.result_ids import KeyedJob
 from coterie.django.compat import normalize_json
-from coterie.django.options import Config, is_name
+from coterie.django.options import Config
 
 # The cluster can count the death of a worker as a failure, and the task must run again even without RETRIES.
 WORKER_DEATHS_MAX = 25
@@ -67,7 +68,7 @@ def bind(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str,
 def _group_name(value: str) -> str:
     """Return a value, or its digest if it is not a valid name."""
     data = value.encode(errors="surrogatepass")
-    return value if is_name(value) else hashlib.sha256(data).hexdigest()
+    return value if is_printable_name(value) else hashlib.sha256(data).hexdigest()
 
 
 def job_for(config: Config, task: Any, call: Call) -> tuple[object, dict[str, Any]]:
@@ -76,7 +77,7 @@ def job_for(config: Config, task: Any, call: Call) -> tuple[object, dict[str, An
     Raises:
         TypeError, ValueError: an argument is not a JSON value, or the cluster would refuse the job.
     """
-    if not is_name(call.task):
+    if not is_printable_name(call.task):
         raise ValueError(f'the path "{call.task}" is too long; use at most {NAME_BYTES_MAX} bytes')
     options = config.options_of(task.queue_name, task.module_path)
     # The client converts subclasses of str, such as rendered templates; msgspec does not.

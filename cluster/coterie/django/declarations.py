@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from coterie.api.schema.durations import ms_of
-from coterie.client.functions.declarations import Declarations, Item, optional_ms
+from coterie.api.schema.durations import ms_of, optional_ms
+from coterie.client.functions.declarations import Declarations, Item
 from coterie.client.sync.client import Client
 from coterie.django.calls import Call, job_for
 from coterie.django.options import Config, ScheduleOptions

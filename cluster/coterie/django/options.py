@@ -20,6 +20,7 @@ from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.schedules import OverlapRule
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import ms_of
+from coterie.api.schema.fields import is_printable_name
 from coterie.client.functions.declarations import schedule_prefix
 from coterie.django.compat import tasks
 from coterie.django.discovery import find_tasks
@@ -48,14 +49,9 @@ def suggestion(name: object, known: Iterable[str]) -> str:
     return f"use one of: {', '.join(names)}"
 
 
-def is_name(text: str) -> bool:
-    """Return whether a text is printable, and has the length of a name in the cluster."""
-    return text.isprintable() and 0 < len(text.encode()) <= NAME_BYTES_MAX
-
-
 def is_tube_name(text: str) -> bool:
     """Return whether a tube with this name can be part of a result id, in which `~` means `/`."""
-    return is_name(text) and "~" not in text
+    return is_printable_name(text) and "~" not in text
 
 
 class Section(msgspec.Struct, frozen=True, rename="upper"):

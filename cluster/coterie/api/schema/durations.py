@@ -67,6 +67,13 @@ def ms_of(length: Length, name: str = "", *, least_ms: int = 0, most_ms: int = M
     return ms
 
 
+def optional_ms(
+    length: Length | None, name: str = "", *, least_ms: int = 0, most_ms: int = MS_MAX
+) -> int | None:
+    """Convert a duration like `ms_of`, but return None for None."""
+    return None if length is None else ms_of(length, name, least_ms=least_ms, most_ms=most_ms)
+
+
 def wait_ms_of(wait: Length, name: str = "wait") -> int:
     """Convert the wait of a client to milliseconds: a duration, or "forever"."""
     return MS_MAX if wait == "forever" else ms_of(wait, name)

@@ -155,3 +155,8 @@ def payload_of(data: bytes | None, is_text: bool | None) -> str | Octets | msgsp
     if is_text is None:
         return msgspec.Raw(data)
     return data.decode() if is_text else Octets(data)
+
+
+def is_printable_name(text: str) -> bool:
+    """Return whether a text is printable, and has the length of a name."""
+    return text.isprintable() and 0 < len(text.encode()) <= limits.NAME_BYTES_MAX

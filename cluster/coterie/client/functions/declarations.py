@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from coterie.api.schema.durations import Length, ms_of
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
 from coterie.client.sync.client import Client
@@ -145,11 +144,6 @@ def apply_and_describe(declarations: Declarations, *, dry_run: bool) -> Iterator
         yield f"Would {verb} {item}" if dry_run else f"{verb.capitalize()}d {item}"
     if not changes:
         yield "No changes"
-
-
-def optional_ms(length: Length | None) -> int | None:
-    """Return a duration in milliseconds; None if it is not set."""
-    return None if length is None else ms_of(length)
 
 
 def as_request(members: dict[str, Any]) -> dict[str, Any]:

@@ -13,8 +13,8 @@ from coterie.api.cron import parse_cron
 from coterie.api.jobs import MaxFailures
 from coterie.api.schedules import EVERY_MS_MIN, JITTER_MS_MAX, YEAR_MS, OverlapRule
 from coterie.api.schema.converting import convert
-from coterie.api.schema.durations import Length, ms_of
-from coterie.api.schema.fields import Priority
+from coterie.api.schema.durations import Length, ms_of, optional_ms
+from coterie.api.schema.fields import Priority, is_printable_name
 from coterie.client.functions.arguments import Arguments
 
 
@@ -33,13 +33,15 @@ class JobOptions(msgspec.Struct, frozen=True):
         most_ms = limits.JOB_LENGTH_MS_MAX
         retry = {
             "max_failures": _checked("max_failures", self.max_failures, MaxFailures | None),
-            "delay_ms": _ms("retry_delay", self.retry_delay, 1, most_ms),
-            "delay_max_ms": _ms("retry_delay_max", self.retry_delay_max, 1, most_ms),
+            "delay_ms": optional_ms(self.retry_delay, "retry_delay", least_ms=1, most_ms=most_ms),
+            "delay_max_ms": optional_ms(
+                self.retry_delay_max, "retry_delay_max", least_ms=1, most_ms=most_ms
+            ),
         }
         return {
             "priority": _checked("priority", self.priority, Priority),
             "ttr_ms": ms_of(self.ttr, "ttr", least_ms=1_000, most_ms=most_ms),
-            "keep_ms": _ms("keep", self.keep, 0, most_ms),
+            "keep_ms": optional_ms(self.keep, "keep", most_ms=most_ms),
             "retry": None if set(retry.values()) == {None} else retry,
         }
 
@@ -67,9 +69,9 @@ class Timing(msgspec.Struct, frozen=True):
         return {
             "cron": parsed and parsed.cron,
             "timezone": parsed and parsed.timezone,
-            "every_ms": _ms("every", self.every, EVERY_MS_MIN, YEAR_MS),
+            "every_ms": optional_ms(self.every, "every", least_ms=EVERY_MS_MIN, most_ms=YEAR_MS),
             "overlap": _checked("overlap", self.overlap or "skip", OverlapRule),
-            "jitter_ms": _ms("jitter", self.jitter, 0, JITTER_MS_MAX) or 0,
+            "jitter_ms": optional_ms(self.jitter, "jitter", most_ms=JITTER_MS_MAX) or 0,
         }
 
 
@@ -105,9 +107,7 @@ class Definition:
             )
         self.arguments = Arguments(self.name, function)
         self.tube = checked_name("tube", tube)
-        self.limit_ms = (
-            None if max_run_time is None else ms_of(max_run_time, "max_run_time", least_ms=1)
-        )
+        self.limit_ms = optional_ms(max_run_time, "max_run_time", least_ms=1)
         job = {"tube": tube, "name": self.name, "body": {}, **options.as_view()}
         self.schedule = timing.as_view()
         if self.schedule is not None:
@@ -120,8 +120,8 @@ class Definition:
 
 def checked_name(option: str, name: object) -> str:
     """Return a name that the cluster accepts, or raise `ValueError`."""
-    most = limits.NAME_BYTES_MAX
-    if not (isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= most):
+    if not (isinstance(name, str) and is_printable_name(name)):
+        most = limits.NAME_BYTES_MAX
         raise ValueError(
             f"invalid {option}: {name!r:.100}; expected 1 to {most} bytes of printable text"
         )
@@ -133,7 +133,3 @@ def _checked(option: str, value: object, kind: Any) -> object:
         return convert(value, kind)
     except msgspec.ValidationError as error:
         raise ValueError(f"invalid {option}: {value!r}; {error}") from None
-
-
-def _ms(option: str, length: Length | None, least_ms: int, most_ms: int) -> int | None:
-    return None if length is None else ms_of(length, option, least_ms=least_ms, most_ms=most_ms)
