@@ -71,7 +71,12 @@ def test_released_objects_are_granted_before_the_next_command() -> None:
     drive.one(AcquireLock(ann, "a"))
     drive.one(AcquireLock(bob, "a", wait_ms=500))
     outcome = drive.one(Batch((ReleaseLock(ann, "a", 3), AcquireLock(ann, "a"))))
-    assert outcome == Batched((LockReleased("a"), LockHeld("a", bob, 0, 4, 0, 1)))
+    assert outcome == Batched(
+        (
+            LockReleased("a"),
+            LockHeld("a", bob, held_for_ms=0, holder_token=4, queue_length=0, position=1),
+        )
+    )
 
 
 def test_all_or_nothing_does_nothing_where_one_would_be_refused() -> None:
@@ -81,7 +86,9 @@ def test_all_or_nothing_does_nothing_where_one_would_be_refused() -> None:
     drive.one(AcquireLock(bob, "b"))
     before = list(drive.machine.dump())[1:]
     outcome = drive.one(Batch((AcquireLock(ann, "a"), AcquireLock(ann, "b")), atomic=True))
-    assert outcome == BatchRefused(1, LockHeld("b", bob, 0, 3, 0, 1))
+    assert outcome == BatchRefused(
+        1, LockHeld("b", bob, held_for_ms=0, holder_token=3, queue_length=0, position=1)
+    )
     after = [row for row in list(drive.machine.dump())[1:] if row[0] != "answers"]
     assert [row for row in before if row[0] not in {"answers", "end"}] == [
         row for row in after if row[0] != "end"
@@ -95,7 +102,9 @@ def test_all_or_nothing_does_all() -> None:
     drive.one(AcquireLock(ann, "b"))
     drive.one(AcquireLocks(bob, (("a", False), ("b", False)), wait_ms=900))
     batch = Batch((ReleaseLock(ann, "b", 3), AcquireLock(ann, "a", priority=-1)), atomic=True)
-    assert drive.one(batch) == Batched((LockReleased("b"), LockGranted("a", ann, 4, False)))
+    assert drive.one(batch) == Batched(
+        (LockReleased("b"), LockGranted("a", ann, token=4, shared=False))
+    )
     assert drive.machine.locks.view("b", 0).holders == []
 
 
@@ -104,8 +113,8 @@ def test_all_or_nothing_wants_each_thing_once_and_nothing_unchecked() -> None:
     drive = Drive()
     (ann,) = drive.open(1000)
     twice = (AcquireLock(ann, "a"), AcquireLock(ann, "b"), AcquireLock(ann, "a"))
-    assert drive.one(Batch(twice, atomic=True)) == BatchUnfit(2, 0)
-    assert drive.one(Batch((OpenSession("x", 9),), atomic=True)) == BatchUnfit(0, None)
+    assert drive.one(Batch(twice, atomic=True)) == BatchUnfit(at=2, other=0)
+    assert drive.one(Batch((OpenSession("x", 9),), atomic=True)) == BatchUnfit(at=0, other=None)
 
 
 @pytest.mark.parametrize(

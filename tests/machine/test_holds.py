@@ -101,7 +101,7 @@ def test_an_acquire_does_not_get_the_smaller_grant_of_its_session(case: Case) ->
     case.acquire(case.a, 2, LONG_MS)
     case.release(case.b, 1)
     assert case.acquire_part(case.a, 1).granted()
-    assert case.acquire(case.a, 2) == HoldWaiting(2, 1, LONG_MS)
+    assert case.acquire(case.a, 2) == HoldWaiting(hold=2, position=1, ends_in_ms=LONG_MS)
 
 
 def test_a_late_release_does_not_end_the_next_hold(case: Case) -> None:
@@ -146,9 +146,11 @@ def test_a_number_is_for_one_request(case: Case) -> None:
 
 def test_a_large_hold_keeps_its_position_without_requests_and_nodes(case: Case) -> None:
     case.acquire_part(case.b, 1)
-    assert case.acquire(case.c, 1, 600_000) == HoldWaiting(1, 1, 600_000)
+    assert case.acquire(case.c, 1, 600_000) == HoldWaiting(hold=1, position=1, ends_in_ms=600_000)
     assert isinstance(case.acquire_part(case.b, 2, boot=2, now_ms=500_000), Occupied)
-    assert case.acquire(case.c, 1, 600_000, node="n2") == HoldWaiting(1, 1, 100_000)
+    assert case.acquire(case.c, 1, 600_000, node="n2") == HoldWaiting(
+        hold=1, position=1, ends_in_ms=100_000
+    )
     case.do(CloseSession(case.b), node="n2")
     assert case.acquire(case.c, 1, node="n3").granted()
 
@@ -217,7 +219,7 @@ def test_a_full_memory_refuses_neither_repeats_nor_releases(case: Case) -> None:
 
 def test_batches_get_the_current_state_of_a_hold(case: Case) -> None:
     acquire = replace(case.whole, session=case.a, hold=1)
-    assert case.do(Batch((acquire,), atomic=True)) == BatchUnfit(0, None)
+    assert case.do(Batch((acquire,), atomic=True)) == BatchUnfit(at=0, other=None)
     assert case.do(Batch((acquire,)), key="k").granted()
     case.release(case.a, 1)
     assert case.do(Batch((acquire,)), key="k") == Batched((HoldEnded(1),))

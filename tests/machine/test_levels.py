@@ -174,7 +174,7 @@ def test_the_level_rises_after_its_entry() -> None:
     assert drive.machine.level == 1
     assert drive.ask(RaiseLevel(2, "2.0"), AcquireLock(session, "a")) == [
         LevelRaised(2),
-        LockGranted("a", session, 2, False),
+        LockGranted("a", session, token=2, shared=False),
     ]
     assert (drive.machine.core.level, drive.machine.level) == (1, 2)
     drive.ask(AcquireLock(session, "b"))

@@ -32,7 +32,7 @@ def test_deadlines_come_before_the_commands_of_the_same_entry() -> None:
     first, second = drive.open(100, 1000, now_ms=0)
     drive.ask(AcquireLock(first, "door"))
     assert drive.one(AcquireLock(second, "door"), now_ms=100) == LockGranted(
-        "door", second, 4, False
+        "door", second, token=4, shared=False
     )
 
 
@@ -46,7 +46,7 @@ def test_requests_are_applied_in_the_order_the_leader_received_them() -> None:
         Group(Origin("n3", 1), 0, (LogRequest(1, AcquireLock(first, "door", wait_ms=50)),)),
     )
     assert drive.outcomes == [
-        ("n2", 1, LockGranted("door", second, 3, False)),
+        ("n2", 1, LockGranted("door", second, token=3, shared=False)),
         ("n3", 1, Queued("door", 1)),
     ]
 
@@ -60,7 +60,7 @@ def test_released_objects_are_granted_before_the_next_request() -> None:
     drive.ask(CloseSession(first), AcquireLock(third, "door", wait_ms=500))
     assert [outcome for _, _, outcome in drive.outcomes] == [
         SessionClosed(first),
-        LockGranted("door", second, 5, False),
+        LockGranted("door", second, token=5, shared=False),
         Queued("door", 1),
     ]
 
@@ -92,7 +92,7 @@ def test_answers_name_their_requests() -> None:
     (answer,) = machine.apply(1, LogEntry(0, 0, (group,)))
     assert isinstance(answer, RequestOutcome)
     assert answer.request == RequestId("n7", 3, 41)
-    assert answer.outcome == SessionOpened("1-x", 10, 1)
+    assert answer.outcome == SessionOpened("1-x", ttl_ms=10, token=1)
 
 
 def test_the_log_only_goes_forward() -> None:

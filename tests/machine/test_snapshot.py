@@ -89,7 +89,7 @@ def test_rows_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """The number of records per row depends on their size."""
     monkeypatch.setattr(limits, "RECORDS_PER_ROW_MAX", 10)
     drive = Drive()
-    drive.ask(*(OpenSession("s", 1000, None, b"x" * 320) for _ in range(4)))
+    drive.ask(*(OpenSession("s", ttl_ms=1000, meta=b"x" * 320) for _ in range(4)))
     drive.open(*[1000] * 25)
     sizes = [len(row[1]) for row in drive.machine.dump() if row[0] == "sessions"]
     assert sizes == [2, 2, 10, 10, 5]

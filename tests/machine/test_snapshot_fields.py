@@ -133,7 +133,9 @@ class Run:
     def invite_visitors(self) -> None:
         """Let a gate await confirmations, which random commands rarely do."""
         self.apply(DeleteRoom("a"))
-        self.apply(SetRoom("a", 1, 30_000, 1, is_served=True))
+        self.apply(
+            SetRoom("a", window_size=1, window_interval_ms=30_000, active_windows=1, is_served=True)
+        )
         for _ in range(9):
             self.apply(JoinRoom("a"))
         for _ in range(2):

@@ -153,7 +153,7 @@ def test_the_session_lasts_until_its_last_unit_is_released(drive: Drive) -> None
 
 def test_an_atomic_batch_can_exchange_the_lock_of_a_temporary_session(drive: Drive) -> None:
     acquire = AcquireLock("nonce", "a", ttl_ms=TTL_MS)
-    assert drive.one(Batch((acquire,), atomic=True)) == BatchUnfit(0, None)
+    assert drive.one(Batch((acquire,), atomic=True)) == BatchUnfit(at=0, other=None)
     grant: Any = drive.one(acquire)
     commands = ReleaseLock(grant.session, "a", grant.token), AcquireLock(grant.session, "b")
     done = drive.one(Batch(commands, atomic=True))

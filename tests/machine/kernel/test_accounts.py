@@ -233,7 +233,9 @@ FLOODS: dict[str, Callable[[Client, int], Command]] = {
     "claims": claimed,
     "fifos": joined,
     "fifo tickets": lambda c, n: JoinFifo("f", f"ticket-{n}"),
-    "rooms": lambda c, n: SetRoom(f"room-{n}", 10, HOUR, 1),
+    "rooms": lambda c, n: SetRoom(
+        f"room-{n}", window_size=10, window_interval_ms=HOUR, active_windows=1
+    ),
     "jobs": lambda c, n: PutJob("t", b"%20d" % n),
     "keys of jobs": lambda c, n: PutJob("t", b"", key=f"{n:1000}"),
     "reservations": reserved,
@@ -292,7 +294,9 @@ LARGE: dict[str, Callable[[Client, int], Command]] = {
     "tasks": lambda c, n: PutTasks(f"{n:200}", (NewTask("t", DATA), *new_tasks(n))),
     "schedules": lambda c, n: SetSchedule(f"{n:200}", EVERY_HOUR, JobTemplate("t", DATA)),
     "tickets": lambda c, n: IssueTicket(c.session, f"{n:200}", "t", DATA, labels=(("a", "b"),)),
-    "rooms": lambda c, n: SetRoom(str(n), 10, HOUR, 100),
+    "rooms": lambda c, n: SetRoom(
+        str(n), window_size=10, window_interval_ms=HOUR, active_windows=100
+    ),
     "semaphores": lambda c, n: SetSemaphore(f"{n:190}🔒", 1),
     "fifos": lambda c, n: CreateFifo(f"{n:190}🔒", HOUR, HOUR, HOUR, HOUR),
 }

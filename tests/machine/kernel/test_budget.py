@@ -158,7 +158,16 @@ def test_a_grant_after_the_deadline_of_its_wait_has_its_whole_ttl(
 @pytest.mark.parametrize(
     ("removal", "then"),
     [
-        (DeleteFifo("f", force=True), CreateFifo("f", 0, 0, 0, 0)),
+        (
+            DeleteFifo("f", force=True),
+            CreateFifo(
+                "f",
+                wait_timeout_ms=0,
+                accept_timeout_ms=0,
+                done_timeout_ms=0,
+                unused_destroy_timeout_ms=0,
+            ),
+        ),
         (RemovePool("p"), TASKS),
         (PutTasks("p", (NewTask("c"), NewTask("x")), replace=True), TASKS),
     ],
@@ -168,7 +177,17 @@ def test_a_large_removal_has_the_outcomes_of_a_small_one(
 ) -> None:
     model, drive = Drive(), Drive()
     for each in model, drive:
-        each.ask(TASKS, CreateFifo("f", 0, 0, 0, 0), *(JoinFifo("f", id) for id in "abcdef"))
+        each.ask(
+            TASKS,
+            CreateFifo(
+                "f",
+                wait_timeout_ms=0,
+                accept_timeout_ms=0,
+                done_timeout_ms=0,
+                unused_destroy_timeout_ms=0,
+            ),
+            *(JoinFifo("f", id) for id in "abcdef"),
+        )
     expected = model.ask(removal, then)
     set_steps(monkeypatch, 1)
     [removed] = drive.ask(removal, then)

@@ -39,7 +39,9 @@ class TestNumbers:
         drive.ask(ReleaseLock(session, "door", 2))
         assert drive.repeat([2], acquire) == [granted]
         assert drive.machine.counts().locks == 0
-        assert drive.repeat([1], OpenSession("s", 1000)) == [SessionOpened(session, 1000, 1)]
+        assert drive.repeat([1], OpenSession("s", 1000)) == [
+            SessionOpened(session, ttl_ms=1000, token=1)
+        ]
         assert drive.machine.counts().sessions == 1
 
     def test_a_repeat_within_one_entry_is_a_repeat(self) -> None:
@@ -48,7 +50,7 @@ class TestNumbers:
         twice = LogRequest(1, OpenSession("s", 1000))
         assert (
             drive.entry(0, Group(Origin("n1", 1), 0, (twice, twice)))
-            == [SessionOpened("1-s", 1000, 1)] * 2
+            == [SessionOpened("1-s", ttl_ms=1000, token=1)] * 2
         )
         assert drive.machine.counts().sessions == 1
 
@@ -64,7 +66,7 @@ class TestNumbers:
         assert drive.repeat([6], acquire) == [Queued("door", 1)]
         assert drive.resolved(seq=6) == Queued("door", 1)
         outcomes = drive.ask(ReleaseLock(first, "door", 4))
-        assert outcomes == [LockReleased("door"), LockGranted("door", third, 7, False)]
+        assert outcomes == [LockReleased("door"), LockGranted("door", third, token=7, shared=False)]
         assert drive.resolved(seq=6) == outcomes[1]
 
     def test_acknowledged_requests_are_forgotten_and_not_repeated(self) -> None:
@@ -106,7 +108,7 @@ class TestNumbers:
         assert drive.machine.waits_of(Origin("n1", 2)) == []
         assert drive.machine.waits_of(Origin("n9", 1)) == []
         drive.entry(0, Group(Origin("n1", 1), 9, (LogRequest(9, ReleaseLock(first, "door", 3)),)))
-        granted = LockGranted("door", second, 6, False)
+        granted = LockGranted("door", second, token=6, shared=False)
         assert drive.outcomes[1] == ("n1", 4, granted)
         drive.entry(0, Group(Origin("n1", 1), 10, (), drive.machine.index - 1))
         drive = Drive(load_checked(drive.machine.dump()))
@@ -144,7 +146,7 @@ class TestNumbers:
         drive.ask(AcquireLock(second, "door", wait_ms=500), node="n2")
         drive.ask(AcquireLock(third, "door", shared=True, wait_ms=500))
         drive.ask(node="n2", boot=2)
-        assert drive.outcomes == [("n1", 5, LockGranted("door", third, 5, True))]
+        assert drive.outcomes == [("n1", 5, LockGranted("door", third, token=5, shared=True))]
         assert drive.machine.answer(RequestId("n2", 1, 1)) is None
         assert drive.machine.counts().parked == 0
 
@@ -152,7 +154,7 @@ class TestNumbers:
         """It is refused, and other commands in the entry are executed."""
         drive = Drive()
         outcomes = drive.ask(None, OpenSession("s", 1000))
-        assert outcomes == [Undecodable(), SessionOpened("1-s", 1000, 1)]
+        assert outcomes == [Undecodable(), SessionOpened("1-s", ttl_ms=1000, token=1)]
         assert drive.resolved(seq=1) == Undecodable()
 
     def test_an_abandon_that_overtakes_its_request_is_remembered(self) -> None:
@@ -171,7 +173,7 @@ class TestNumbers:
         assert drive.ask(Abandon(2), Abandon(7), ack=1) == [Abandoned(), Abandoned()]
         assert drive.ask(Abandon(0)) == [Abandoned()]
         granted = drive.repeat([7], AcquireLock(session, "door"))
-        assert granted == [LockGranted("door", session, 4, False)]
+        assert granted == [LockGranted("door", session, token=4, shared=False)]
 
     def test_nodes_do_not_share_numbers(self) -> None:
         """The same number of another node is another request."""
@@ -187,7 +189,7 @@ class TestKeys:
         drive = Drive()
         opened = drive.one(OpenSession("one", 1000), key="k", fingerprint=b"f")
         again = drive.one(OpenSession("two", 1000), node="n2", key="k", fingerprint=b"f")
-        assert again == opened == SessionOpened("1-one", 1000, 1)
+        assert again == opened == SessionOpened("1-one", ttl_ms=1000, token=1)
         assert drive.machine.counts().sessions == 1
 
     def test_a_refusal_is_an_answer_too(self) -> None:
@@ -220,7 +222,7 @@ class TestKeys:
         drive.ask(acquire, node="n2", key="k", fingerprint=b"f", now_ms=300)
         assert drive.outcomes == [("n2", 1, Queued("door", 1))]
         drive.ask(ReleaseLock(first, "door", 3))
-        granted = LockGranted("door", second, 5, False)
+        granted = LockGranted("door", second, token=5, shared=False)
         assert drive.outcomes[1:] == [("n1", 4, granted), ("n2", 1, granted)]
         assert drive.one(acquire, node="n3", key="k", fingerprint=b"f") == granted
 
@@ -232,7 +234,13 @@ class TestKeys:
         acquire = AcquireLock(second, "door", wait_ms=500)
         drive.ask(acquire, key="k", fingerprint=b"f")
         drive.ask(acquire, node="n2", key="k", fingerprint=b"f", now_ms=300)
-        assert drive.at(500) == [LockHeld("door", first, 500, 3, 0, 1)] * 2
+        assert (
+            drive.at(500)
+            == [
+                LockHeld("door", first, held_for_ms=500, holder_token=3, queue_length=0, position=1)
+            ]
+            * 2
+        )
 
     def test_hanging_up_one_of_two_leaves_the_other_waiting(self) -> None:
         """A client that moved to another node keeps its position when the first node abandons the request."""
@@ -245,7 +253,7 @@ class TestKeys:
         assert drive.ask(Abandon(4)) == [Withdrawn(), Abandoned()]
         assert drive.machine.counts().waiters == 1
         drive.ask(ReleaseLock(first, "door", 3))
-        assert drive.outcomes[1:] == [("n2", 1, LockGranted("door", second, 6, False))]
+        assert drive.outcomes[1:] == [("n2", 1, LockGranted("door", second, token=6, shared=False))]
 
     def test_a_withdrawn_request_frees_its_key(self) -> None:
         """After Abandon, a repeat is a new request."""

@@ -27,7 +27,7 @@ def test_open_gives_an_id_made_of_token_and_nonce() -> None:
     """The id is the token in hex and the nonce of the command."""
     drive = Drive()
     drive.machine.skip(30)
-    assert drive.one(OpenSession("abc", 500)) == SessionOpened("1f-abc", 500, 31)
+    assert drive.one(OpenSession("abc", 500)) == SessionOpened("1f-abc", ttl_ms=500, token=31)
 
 
 def test_lives_until_its_deadline_and_not_a_millisecond_longer() -> None:
@@ -110,8 +110,8 @@ def test_closing_frees_and_leaves_everything_in_one_entry() -> None:
     assert drive.ask(CloseSession(first)) == [
         SessionExpired(first),
         SessionClosed(first),
-        LockGranted("a", second, 7, False),
-        LockGranted("b", third, 8, False),
+        LockGranted("a", second, token=7, shared=False),
+        LockGranted("b", third, token=8, shared=False),
     ]
     assert drive.machine.locks.view("c", 0).waiters == []
 

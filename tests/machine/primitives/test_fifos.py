@@ -90,7 +90,9 @@ class TestFifo:
         drive = Drive()
         made = FifoCreated("q", WAIT, ACCEPT, DONE, UNUSED, False, created=True)
         assert drive.one(create()) == made
-        assert drive.one(create()) == FifoCreated("q", WAIT, ACCEPT, DONE, UNUSED, False, False)
+        assert drive.one(create()) == FifoCreated(
+            "q", WAIT, ACCEPT, DONE, UNUSED, allow_overrides=False, created=False
+        )
         exists = FifoExists("q", WAIT, ACCEPT, DONE, UNUSED, False)
         assert drive.one(create(done=1)) == exists
         assert drive.one(create(allow=True)) == exists
@@ -120,7 +122,9 @@ class TestTurns:
     def test_a_ticket_taken_again_is_the_same(self) -> None:
         """The id identifies it, and nothing else changes."""
         drive = fifo("a", "b")
-        assert drive.one(JoinFifo("q", "b")) == FifoJoined("q", "b", "waiting", 2, None, 0)
+        assert drive.one(JoinFifo("q", "b")) == FifoJoined(
+            "q", "b", "waiting", position=2, eta_ms=None, eta_samples=0
+        )
         assert len(states(drive)) == 2
 
     def test_waiting_accepts_the_turn_of_the_first_ticket(self) -> None:
@@ -138,7 +142,9 @@ class TestTurns:
     def test_a_request_that_does_not_wait_returns_the_position(self) -> None:
         """The ticket keeps it."""
         drive = fifo("a", "b", "c")
-        assert drive.one(AwaitTurn("q", "c")) == NotYourTurn("q", "c", 3, None, 0)
+        assert drive.one(AwaitTurn("q", "c")) == NotYourTurn(
+            "q", "c", position=3, eta_ms=None, eta_samples=0
+        )
         assert drive.one(AwaitTurn("q", "c", 100)) == Queued("q", 3)
 
     def test_the_next_ticket_gets_its_turn_in_the_same_entry(self) -> None:
@@ -178,8 +184,8 @@ class TestTurns:
         """The ticket keeps it, and another request can wait for its turn."""
         drive = fifo("a", "b", accept=0)
         drive.ask(AwaitTurn("q", "b", 100), AwaitTurn("q", "b", 300), now_ms=0)
-        assert drive.at(100) == [NotYourTurn("q", "b", 2, None, 0)]
-        assert drive.at(300) == [NotYourTurn("q", "b", 2, None, 0)]
+        assert drive.at(100) == [NotYourTurn("q", "b", position=2, eta_ms=None, eta_samples=0)]
+        assert drive.at(300) == [NotYourTurn("q", "b", position=2, eta_ms=None, eta_samples=0)]
         assert drive.one(AwaitTurn("q", "b", 10)) == Queued("q", 2)
 
 
@@ -189,7 +195,7 @@ class TestTimeouts:
         drive = fifo("a", "b", wait=100, accept=0)
         drive.ask(AwaitTurn("q", "b", 10**9), now_ms=50)
         assert drive.at(149) == []
-        assert drive.at(150) == [NotYourTurn("q", "b", 2, None, 0)]
+        assert drive.at(150) == [NotYourTurn("q", "b", position=2, eta_ms=None, eta_samples=0)]
 
     def test_zero_means_no_timeout(self) -> None:
         """No timer is set, and nothing is removed."""
@@ -203,7 +209,12 @@ class TestTimeouts:
     def test_overrides_apply_to_one_ticket(self) -> None:
         """If the queue allows them."""
         drive = Drive()
-        drive.ask(create(allow=True), JoinFifo("q", "a", 0, 500, 900), JoinFifo("q", "b"), now_ms=0)
+        drive.ask(
+            create(allow=True),
+            JoinFifo("q", "a", wait_timeout_ms=0, accept_timeout_ms=500, done_timeout_ms=900),
+            JoinFifo("q", "b"),
+            now_ms=0,
+        )
         drive.at(499)
         assert states(drive) == [("a", "notified"), ("b", "waiting")]
         drive.ask(AwaitTurn("q", "a"))
@@ -216,9 +227,9 @@ class TestTimeouts:
         """They are ignored only for clients of sync."""
         drive = fifo()
         assert drive.one(JoinFifo("q", "a", 5)) == OverridesNotAllowed("q")
-        assert drive.one(JoinFifo("q", "a", None, None, 0)) == OverridesNotAllowed("q")
-        joined = drive.one(JoinFifo("q", "a", None, 10**6, None, lenient=True))
-        assert joined == FifoJoined("q", "a", "notified", 1, 0, 0)
+        assert drive.one(JoinFifo("q", "a", done_timeout_ms=0)) == OverridesNotAllowed("q")
+        joined = drive.one(JoinFifo("q", "a", accept_timeout_ms=10**6, lenient=True))
+        assert joined == FifoJoined("q", "a", "notified", position=1, eta_ms=0, eta_samples=0)
         drive.at(ACCEPT)
         assert states(drive) == []
 
@@ -244,7 +255,14 @@ class TestTimeouts:
     def test_a_queue_of_sync_is_deleted_with_its_tickets(self) -> None:
         """Unless a request waits for one; the end of a wait is a use."""
         drive = Drive()
-        drop = CreateFifo("q", WAIT, 0, 0, UNUSED, drops_tickets=True)
+        drop = CreateFifo(
+            "q",
+            WAIT,
+            accept_timeout_ms=0,
+            done_timeout_ms=0,
+            unused_destroy_timeout_ms=UNUSED,
+            drops_tickets=True,
+        )
         drive.ask(drop, JoinFifo("q", "a"), JoinFifo("q", "b"), now_ms=0)
         drive.ask(AwaitTurn("q", "b", WAIT), now_ms=UNUSED - 1)
         drive.at(UNUSED + WAIT - 2)
@@ -338,13 +356,15 @@ class TestEstimates:
             accept(drive, ticket)
             drive.ask(FinishTurn("q", ticket), now_ms=ends_ms)
         accept(drive, "c")
-        assert drive.one(AwaitTurn("q", "d"), now_ms=350) == NotYourTurn("q", "d", 2, 100, 2)
+        assert drive.one(AwaitTurn("q", "d"), now_ms=350) == NotYourTurn(
+            "q", "d", position=2, eta_ms=100, eta_samples=2
+        )
         assert drive.one(JoinFifo("q", "e"), now_ms=900) == FifoJoined(
-            "q", "e", "waiting", 3, 150, 2
+            "q", "e", "waiting", position=3, eta_ms=150, eta_samples=2
         )
         info = drive.machine.fifos.view("q", 900)
         assert info is not None
-        assert info.hold_times == HoldTimes(2, 150, 200)
+        assert info.hold_times == HoldTimes(count=2, mean_ms=150, p90_ms=200)
 
     def test_later_turns_count_more(self) -> None:
         """A queue that becomes slow shows it after a few turns."""
@@ -352,7 +372,7 @@ class TestEstimates:
         assert (holds.eta_ms(0, 0), holds.eta_ms(1, 0)) == (0, None)
         for _ in range(50):
             holds.add(10)
-        assert holds.view() == HoldTimes(50, 10, 10)
+        assert holds.view() == HoldTimes(count=50, mean_ms=10, p90_ms=10)
         for _ in range(40):
             holds.add(1000)
         assert holds.count == 90
@@ -396,12 +416,45 @@ class TestReading:
         accept(drive, "a", now_ms=10)
         drive.ask(AwaitTurn("q", "b", 500), AwaitTurn("q", "b", 500), now_ms=20)
         fifos = drive.machine.fifos
-        holds = HoldTimes(0, None, None)
+        holds = HoldTimes(count=0, mean_ms=None, p90_ms=None)
         assert fifos.view("q", 50) == FifoSummary(
-            "q", WAIT, ACCEPT, DONE, UNUSED, False, 2, holds, None
+            "q",
+            WAIT,
+            ACCEPT,
+            DONE,
+            UNUSED,
+            allow_overrides=False,
+            length=2,
+            hold_times=holds,
+            destroyed_in_ms=None,
         )
-        first = FifoTicketView("q", "a", "accepted", 1, 0, 0, 0, 0, 50, 40, DONE - 40, 5)
-        second = FifoTicketView("q", "b", "waiting", 2, 1, None, 0, 2, 50, 50, None)
+        first = FifoTicketView(
+            "q",
+            "a",
+            "accepted",
+            position=1,
+            ahead=0,
+            eta_ms=0,
+            eta_samples=0,
+            waiters=0,
+            age_ms=50,
+            in_state_for_ms=40,
+            ends_in_ms=DONE - 40,
+            token=5,
+        )
+        second = FifoTicketView(
+            "q",
+            "b",
+            "waiting",
+            position=2,
+            ahead=1,
+            eta_ms=None,
+            eta_samples=0,
+            waiters=2,
+            age_ms=50,
+            in_state_for_ms=50,
+            ends_in_ms=None,
+        )
         assert fifos.turns("q", 50) == {2: first, 4: second}
         assert fifos.turn("q", "b", 50) == second
         assert fifos.turns("q", 50, after=2) == {4: second}
@@ -624,7 +677,7 @@ def test_commands_of_one_entry_are_settled_one_by_one() -> None:
     outcomes: list[Outcome] = [answer.outcome for answer in answers]
     assert outcomes[2:] == [
         TurnAccepted("q", "a", 4),
-        FifoJoined("q", "b", "waiting", 2, None, 0),
+        FifoJoined("q", "b", "waiting", position=2, eta_ms=None, eta_samples=0),
         TurnFinished("q", "a"),
         TurnAccepted("q", "b", 7),
     ]

@@ -205,9 +205,15 @@ class TestReservation:
         drive = Drive()
         job, token = held(drive, ttr_ms=1000)
         assert taken(drive) == []
-        assert drive.one(ReserveJob(job)) == JobReserved(job, None, 0, 1000)
-        assert drive.one(DeleteJob(job)) == JobReserved(job, None, 0, 1000)
-        assert drive.one(KickJob(job)) == JobReserved(job, None, 0, 1000)
+        assert drive.one(ReserveJob(job)) == JobReserved(
+            job, session=None, reserved_for_ms=0, expires_in_ms=1000
+        )
+        assert drive.one(DeleteJob(job)) == JobReserved(
+            job, session=None, reserved_for_ms=0, expires_in_ms=1000
+        )
+        assert drive.one(KickJob(job)) == JobReserved(
+            job, session=None, reserved_for_ms=0, expires_in_ms=1000
+        )
         for command in held_commands(job, token + 5):
             assert drive.one(command) == StaleToken(str(job), token + 5, 0, "job")
 
@@ -263,7 +269,9 @@ class TestReservation:
         """It is counted."""
         drive = Drive()
         job, token = held(drive)
-        assert drive.one(ReleaseJob(job, token, 7, 100)) == JobMoved(job, "mail", "delayed", 100)
+        assert drive.one(ReleaseJob(job, token, priority=7, delay_ms=100)) == JobMoved(
+            job, "mail", "delayed", 100
+        )
         info = seen(drive, job)
         assert (info.priority, info.delay_ms, info.releases) == (7, 100, 1)
         drive.at(100)
@@ -321,10 +329,10 @@ class TestBuried:
         first, second = taken(drive, limit=2)
         drive.ask(FailJob(second.job, second.token, 3), FailJob(first.job, first.token))
         assert seen(drive, 2).priority == 3
-        assert drive.one(KickTube("mail", 1)) == TubeKicked("mail", 1, 1)
+        assert drive.one(KickTube("mail", 1)) == TubeKicked("mail", kicked=1, left=1)
         assert (seen(drive, 2).state, seen(drive, 1).state) == ("ready", "failed")
-        assert drive.one(KickTube("mail", 9)) == TubeKicked("mail", 1, 0)
-        assert drive.one(KickTube("mail", 1)) == TubeKicked("mail", 1, 1)
+        assert drive.one(KickTube("mail", 9)) == TubeKicked("mail", kicked=1, left=0)
+        assert drive.one(KickTube("mail", 1)) == TubeKicked("mail", kicked=1, left=1)
         assert (seen(drive, 4).state, seen(drive, 3).state) == ("ready", "delayed")
         assert drive.one(KickTube("none", 1)) == TubeKicked("none", 0)
 
@@ -343,8 +351,8 @@ class TestBuried:
         monkeypatch.setattr(limits, "STEPS_PER_REQUEST", 20)
         drive = Drive()
         drive.ask(*[put(delay_ms=10)] * 3)
-        assert drive.one(KickTube("mail", 2**32)) == TubeKicked("mail", 2, 1)
-        assert drive.one(KickTube("mail", 2**32)) == TubeKicked("mail", 1, 0)
+        assert drive.one(KickTube("mail", 2**32)) == TubeKicked("mail", kicked=2, left=1)
+        assert drive.one(KickTube("mail", 2**32)) == TubeKicked("mail", kicked=1, left=0)
 
 
 class TestPurge:
@@ -354,13 +362,13 @@ class TestPurge:
         drive = Drive()
         job, token = held(drive, key="k")
         drive.ask(*[put(delay_ms=10)] * 3, put(), put("pics"))
-        assert drive.one(PurgeTube("mail")) == TubePurged("mail", 3, 2)
+        assert drive.one(PurgeTube("mail")) == TubePurged("mail", purged=3, left=2)
         assert event_types(drive) == ["purged"] * 3
         assert drive.one(TouchJob(job, token)) == Touched(job, "mail", 60_000)
-        assert drive.one(PurgeTube("mail")) == TubePurged("mail", 2, 0)
+        assert drive.one(PurgeTube("mail")) == TubePurged("mail", purged=2, left=0)
         # The worker loses its job, and the key can be used again.
         assert drive.one(TouchJob(job, token)) == JobNotFound(job)
-        assert drive.one(PurgeTube("mail")) == TubePurged("mail", 0, 0)
+        assert drive.one(PurgeTube("mail")) == TubePurged("mail", purged=0, left=0)
         assert list(drive.machine.jobs.store.tubes) == ["pics"]
         assert isinstance(drive.one(put(key="k")), JobPut)
 
@@ -373,7 +381,7 @@ class TestPurge:
         before = drive.machine.sessions.get(session)
         assert before is not None
         revision = before.holds_revision
-        assert drive.one(PurgeTube("mail", "reserved")) == TubePurged("mail", 1, 0)
+        assert drive.one(PurgeTube("mail", "reserved")) == TubePurged("mail", purged=1, left=0)
         assert (before.owned, before.holds_revision) == ({}, revision + 1)
         tube = drive.machine.jobs.views.tube("mail", 0)
         assert tube is not None
@@ -385,10 +393,16 @@ class TestCancel:
         """Also if there is a waiter."""
         drive = Drive()
         drive.ask(put(delay_ms=10), ReserveJobs(MAIL, wait_ms=100), now_ms=0)
-        assert drive.one(CancelJob(1)) == Cancelled(1, True, "gone", None)
+        assert drive.one(CancelJob(1)) == Cancelled(
+            1, cancelled=True, state="gone", expires_in_ms=None
+        )
         assert drive.at(10) == []
-        assert drive.one(CancelJob(1)) == Cancelled(1, False, "gone", None)
-        assert drive.one(CancelJob(77)) == Cancelled(77, False, "gone", None)
+        assert drive.one(CancelJob(1)) == Cancelled(
+            1, cancelled=False, state="gone", expires_in_ms=None
+        )
+        assert drive.one(CancelJob(77)) == Cancelled(
+            77, cancelled=False, state="gone", expires_in_ms=None
+        )
 
 
 class TestDeadLetter:
@@ -458,8 +472,8 @@ class TestFailures:
         assert late == LastError(
             "time_to_run_exceeded",
             "not finished within its time-to-run; its worker may have died",
-            None,
-            0,
+            worker=None,
+            at_ms=0,
         )
         assert seen(drive, 1).last_error == LastError(
             "session_expired", "the session of its worker expired", session, 0
@@ -840,7 +854,10 @@ def busy() -> Drive:
         put(delay_ms=900),
         now_ms=10,
     )
-    drive.ask(ReserveJobs(("mail", "pics"), session, 2, 300), ReserveJobs(("pics",), wait_ms=400))
+    drive.ask(
+        ReserveJobs(("mail", "pics"), session, limit=2, wait_ms=300),
+        ReserveJobs(("pics",), wait_ms=400),
+    )
     drive.ask(ReserveJobs(("idle", "mail"), wait_ms=400, hold_ms=5), now_ms=20)
     drive.ask(KeepTubes(session, ("pics", "zero")), KeepTubes(session, MAIL))
     return drive

@@ -59,7 +59,10 @@ class TestRetries:
         assert last.state == "failed"
 
     def test_a_job_overrides_single_settings_of_its_tube(self, drive: Drive) -> None:
-        drive.ask(SetTube("mail", retry=Retry(2, 500, 500)), put(retry=Retry(3)))
+        drive.ask(
+            SetTube("mail", retry=Retry(max_failures=2, delay_ms=500, delay_max_ms=500)),
+            put(retry=Retry(3)),
+        )
         moves = [fail(drive) for _ in range(3)]
         assert [(one.state, one.ready_in_ms) for one in moves] == [
             ("retrying", 500),

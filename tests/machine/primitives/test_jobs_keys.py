@@ -45,11 +45,11 @@ def test_a_job_stays_failed_until_its_key_is_free(
     drive: Drive, state: str | None, named: tuple[int] | None
 ) -> None:
     retry = RetryJobs("mail", state, named)
-    assert drive.one(retry) == JobsRetried("mail", 0, 0, (BlockedJob(1, 2),))
+    assert drive.one(retry) == JobsRetried("mail", retried=0, left=0, blocked=(BlockedJob(1, 2),))
     assert (seen(drive, 1).state, seen(drive, 1).blocked_by) == ("failed", 2)
     drive.one(CancelJob(2))
     assert seen(drive, 1).blocked_by is None
-    assert drive.one(retry) == JobsRetried("mail", 1, 0)
+    assert drive.one(retry) == JobsRetried("mail", retried=1, left=0)
     assert [(job.job, job.key) for job in taken(drive, limit=9)] == [(1, "order-4711")]
 
 
@@ -57,13 +57,15 @@ def test_neither_a_kick_nor_a_reserve_by_id_starts_it(drive: Drive) -> None:
     for command in KickJob(1), ReserveJob(1):
         assert drive.one(command) == DuplicateKey("mail", "order-4711", 2, "ready")
     put_failed(drive, None)
-    assert drive.one(KickTube("mail", 9)) == TubeKicked("mail", 1, 0)
+    assert drive.one(KickTube("mail", 9)) == TubeKicked("mail", kicked=1, left=0)
     assert ids(taken(drive, limit=9)) == [2, 3]
 
 
 def test_of_several_failed_jobs_with_one_key_only_the_newest_is_retried(drive: Drive) -> None:
     drive.one(FailJob(2, 0, force=True))
-    assert drive.one(RetryJobs("mail")) == JobsRetried("mail", 1, 0, (BlockedJob(1, 2),))
+    assert drive.one(RetryJobs("mail")) == JobsRetried(
+        "mail", retried=1, left=0, blocked=(BlockedJob(1, 2),)
+    )
 
 
 @pytest.mark.parametrize("selected", [(1, 2, 3), (3, 1, 2), (2, 3, 1)])

@@ -74,7 +74,7 @@ def test_a_record_keeps_every_field(drive: Drive, state: int) -> None:
     history = JobCounters(**values | texts)  # type: ignore[arg-type]
     job = Job(
         7, store.tube("t", "ann"), b"\xff", False, "k", -3, 11, 12, 13, 14, 2**47, -16, "ann",
-        history=history, at_ms=17, keep_ms=18, name="n", retry=Retry(1, None, 2),
+        history=history, at_ms=17, keep_ms=18, name="n", retry=Retry(max_failures=1, delay_ms=None, delay_max_ms=2),
     )  # fmt: skip
     marks: dict[int, Callable[[], None]] = {
         READY: job.mark_ready,
@@ -259,7 +259,7 @@ def test_new_error_types_are_stored_when_messages_have_filled_their_room(drive: 
             drive.one(PutJob(f"t{number}", b""))
             drive.one(FailJob(store.last_id, 0, error=error, force=True))
         assert store.jobs[store.last_id].counters.last_error == LastError(
-            "KeyError", "", None, drive.wall_ms
+            "KeyError", message="", worker=None, at_ms=drive.wall_ms
         )
     for tube in "t0", "new":
         drive.one(PutJob(tube, b""))

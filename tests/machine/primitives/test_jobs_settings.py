@@ -52,7 +52,7 @@ class TestGroups:
     def test_a_delayed_or_buried_job_blocks_a_group_that_runs_in_order(self, drive: Drive) -> None:
         drive.one(SetTube("mail", 1))
         job, token = held(drive, group="a")
-        drive.ask(put(group="a", priority=-1), ReleaseJob(job, token, None, 500, FAILURE))
+        drive.ask(put(group="a", priority=-1), ReleaseJob(job, token, delay_ms=500, error=FAILURE))
         assert taken(drive) == []
         drive.at(500)
         (again,) = taken(drive, limit=9)
@@ -81,7 +81,9 @@ class TestGroups:
 class TestRates:
     def test_a_waiter_is_served_when_the_rate_allows_it(self, drive: Drive) -> None:
         """Also by a node that has loaded a snapshot."""
-        drive.ask(SetTube("mail", rate=Rate(2, 1_000)), put(), put(), put(), now_ms=100)
+        drive.ask(
+            SetTube("mail", rate=Rate(limit=2, per_ms=1_000)), put(), put(), put(), now_ms=100
+        )
         assert ids(taken(drive, limit=9)) == [1, 2]
         drive.one(ReserveJobs(MAIL, wait_ms=5_000))
         drive.machine = reloaded(drive.machine)
@@ -91,7 +93,7 @@ class TestRates:
     def test_no_period_has_more_than_the_limit(self, drive: Drive, seed: int) -> None:
         """And busy workers get nearly all of it, with a state of a limited size."""
         rng, times = random.Random(seed), list[int]()
-        drive.ask(SetTube("mail", rate=Rate(100, 1_000)), *(put() for _ in range(600)))
+        drive.ask(SetTube("mail", rate=Rate(limit=100, per_ms=1_000)), *(put() for _ in range(600)))
         while (now_ms := drive.machine.now_ms + rng.randrange(1, 9)) < 5_000:
             outcome = drive.one(ReserveJobs(MAIL), now_ms=now_ms)
             assert isinstance(outcome, Reserved)
@@ -115,7 +117,7 @@ class TestReplace:
     def test_an_atomic_batch_cannot_also_change_the_old_job(self, drive: Drive) -> None:
         drive.one(put(key="k"))
         batch = Batch((put(key="k", replace=True), DeleteJob(1)), atomic=True)
-        assert drive.one(batch) == BatchUnfit(1, 0)
+        assert drive.one(batch) == BatchUnfit(at=1, other=0)
 
 
 class TestFinishedJobs:

@@ -103,7 +103,7 @@ def test_a_retry_makes_ready_suspects_ordinary_jobs(
     drive.ask(put(), put())
     die(drive, 2)
     drive.one(put())
-    assert drive.one(RetryJobs("mail", state, named)) == JobsRetried("mail", 2, 0)
+    assert drive.one(RetryJobs("mail", state, named)) == JobsRetried("mail", retried=2, left=0)
     assert ids(taken(drive, limit=9, worker="a")) == [1, 2, 3]
 
 

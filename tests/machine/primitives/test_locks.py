@@ -72,10 +72,12 @@ class TestShared:
         """Each holder has its own token; releasing one leaves the others."""
         drive = Drive()
         first, second = drive.open(1000, 1000)
-        assert drive.one(shared(first)) == LockGranted("door", first, 3, True)
-        assert drive.one(shared(second)) == LockGranted("door", second, 4, True)
+        assert drive.one(shared(first)) == LockGranted("door", first, token=3, shared=True)
+        assert drive.one(shared(second)) == LockGranted("door", second, token=4, shared=True)
         assert drive.one(ReleaseLock(first, "door", 3)) == LockReleased("door")
-        assert drive.machine.locks.view("door", 0).holders == [LockHolder(second, 4, "shared", 0)]
+        assert drive.machine.locks.view("door", 0).holders == [
+            LockHolder(second, token=4, mode="shared", held_for_ms=0)
+        ]
 
     def test_a_shared_request_waits_behind_an_exclusive_one(self) -> None:
         """Readers cannot starve a writer, because they do not overtake it."""
@@ -83,7 +85,9 @@ class TestShared:
         first, writer, late = drive.open(1000, 1000, 1000)
         drive.ask(shared(first))
         drive.ask(exclusive(writer, wait_ms=500))
-        assert drive.one(shared(late)) == LockHeld("door", first, 0, 4, 1, 2)
+        assert drive.one(shared(late)) == LockHeld(
+            "door", first, held_for_ms=0, holder_token=4, queue_length=1, position=2
+        )
         assert drive.one(shared(late, wait_ms=500)) == Queued("door", 2)
 
     def test_a_more_urgent_sharer_is_granted_beside_sharers(self) -> None:
@@ -107,8 +111,8 @@ class TestShared:
         )
         assert drive.ask(ReleaseLock(sessions[0], "door", 6)) == [
             LockReleased("door"),
-            LockGranted("door", sessions[1], 7, True),
-            LockGranted("door", sessions[2], 8, True),
+            LockGranted("door", sessions[1], token=7, shared=True),
+            LockGranted("door", sessions[2], token=8, shared=True),
         ]
         assert [
             waiter.session for waiter in drive.machine.locks.view("door", 0).waiters
@@ -121,8 +125,8 @@ class TestShared:
         drive.ask(shared(first))
         drive.ask(exclusive(writer, wait_ms=50), shared(second, wait_ms=500))
         assert drive.at(50) == [
-            LockHeld("door", first, 50, 4, 1, 1),
-            LockGranted("door", second, 5, True),
+            LockHeld("door", first, held_for_ms=50, holder_token=4, queue_length=1, position=1),
+            LockGranted("door", second, token=5, shared=True),
         ]
 
 
@@ -151,7 +155,7 @@ class TestQueue:
         first, second = drive.open(100, 1000, now_ms=0)
         drive.ask(exclusive(first))
         drive.ask(exclusive(second, wait_ms=100))
-        assert drive.at(500) == [LockGranted("door", second, 4, False)]
+        assert drive.at(500) == [LockGranted("door", second, token=4, shared=False)]
 
     def test_refuses_more_waiters_than_the_limit(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """A full queue refuses new waiters."""
@@ -184,7 +188,7 @@ class TestQueue:
         assert drive.ask(Abandon(5)) == [
             Withdrawn(),
             Abandoned(),
-            LockGranted("door", sharer, 5, True),
+            LockGranted("door", sharer, token=5, shared=True),
         ]
 
     def test_an_abandoned_request_that_was_granted_keeps_the_grant(self) -> None:
@@ -204,7 +208,9 @@ class TestRelease:
         drive.ask(exclusive(session))
         drive.ask(ReleaseLock(session, "door", 2))
         granted = drive.one(exclusive(session))
-        assert drive.one(ReleaseLock(session, "door", 2)) == StaleToken("door", 2, 4)
+        assert drive.one(ReleaseLock(session, "door", 2)) == StaleToken(
+            "door", token=2, current_token=4
+        )
         assert drive.machine.locks.check("door", granted.token) == (True, granted.token)
 
     def test_checks_the_session_first(self) -> None:
@@ -221,7 +227,9 @@ class TestRelease:
         first, second = drive.open(1000, 1000)
         drive.ask(exclusive(first))
         drive.ask(exclusive(second, 100))
-        assert drive.one(ReleaseLock(second, "door", 0)) == StaleToken("door", 0, 3)
+        assert drive.one(ReleaseLock(second, "door", 0)) == StaleToken(
+            "door", token=0, current_token=3
+        )
 
     def test_a_free_lock_leaves_no_trace(self) -> None:
         """A lock without holders and waiters is not stored."""
@@ -230,7 +238,9 @@ class TestRelease:
         drive.ask(exclusive(session))
         drive.ask(ReleaseLock(session, "door", 2))
         assert drive.machine.counts().locks == 0
-        assert drive.machine.locks.view("door", 0) == LockView("door", None, [], [], 0, None)
+        assert drive.machine.locks.view("door", 0) == LockView(
+            "door", mode=None, holders=[], waiters=[], queue_length=0, current_token=None
+        )
 
 
 class TestReading:
@@ -243,10 +253,14 @@ class TestReading:
         assert drive.machine.locks.view("door", 300) == LockView(
             name="door",
             mode="exclusive",
-            holders=[LockHolder(first, 4, "exclusive", 200)],
+            holders=[LockHolder(first, token=4, mode="exclusive", held_for_ms=200)],
             waiters=[
-                LockWaiter(third, "exclusive", -1, 1, 100, 800),
-                LockWaiter(second, "shared", 0, 2, 100, 400),
+                LockWaiter(
+                    third, "exclusive", priority=-1, position=1, waited_ms=100, expires_in_ms=800
+                ),
+                LockWaiter(
+                    second, "shared", priority=0, position=2, waited_ms=100, expires_in_ms=400
+                ),
             ],
             queue_length=2,
             current_token=4,

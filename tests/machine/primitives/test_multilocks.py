@@ -75,13 +75,15 @@ def test_a_waiter_holds_nothing_and_is_not_overtaken() -> None:
     drive.one(AcquireLock(ann, "b"))
     assert drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500)) == Queued("a", 1)
     assert held(drive, "a") == []
-    assert drive.one(AcquireLock(cid, "a")) == LockHeld("a", None, 0, None, 1, 2)
+    assert drive.one(AcquireLock(cid, "a")) == LockHeld(
+        "a", holder=None, held_for_ms=0, holder_token=None, queue_length=1, position=2
+    )
     assert drive.one(AcquireLock(cid, "a", wait_ms=500)) == Queued("a", 2)
     outcomes = drive.ask(ReleaseLock(ann, "b", 4))
     assert outcomes == [LockReleased("b"), granted(bob, ("a", 6, False), ("b", 7, False))]
     assert drive.ask(ReleaseLocks(bob, (("b", 7), ("a", 6)))) == [
         LocksReleased(("a", "b")),
-        LockGranted("a", cid, 8, False),
+        LockGranted("a", cid, token=8, shared=False),
     ]
 
 
@@ -139,8 +141,10 @@ def test_a_wait_that_times_out_reports_its_blockers() -> None:
     drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500))
     drive.one(AcquireLock(cid, "a", wait_ms=900))
     assert drive.at(500) == [
-        LocksHeld(LockHeld("b", ann, 500, 4, 0, 1), ("b",)),
-        LockGranted("a", cid, 5, False),
+        LocksHeld(
+            LockHeld("b", ann, held_for_ms=500, holder_token=4, queue_length=0, position=1), ("b",)
+        ),
+        LockGranted("a", cid, token=5, shared=False),
     ]
 
 
@@ -190,7 +194,9 @@ def test_all_locks_are_released_or_none() -> None:
     drive = Drive()
     ann, bob = drive.open(1000, 1000)
     drive.one(AcquireLocks(ann, both("a", "b")))
-    assert drive.one(ReleaseLocks(ann, (("a", 3), ("b", 3)))) == StaleToken("b", 3, 4)
+    assert drive.one(ReleaseLocks(ann, (("a", 3), ("b", 3)))) == StaleToken(
+        "b", token=3, current_token=4
+    )
     assert drive.one(ReleaseLocks(ann, (("a", 3), ("c", 4)))) == NotHolder("c", ann)
     assert drive.one(ReleaseLocks(bob, (("a", 3),))) == NotHolder("a", bob)
     assert drive.one(ReleaseLocks("9-no", (("a", 3),))) == SessionNotFound("9-no")
@@ -296,5 +302,5 @@ def test_names_inside_are_bounded_as_all_names_are() -> None:
             commands.decode(commands.encode(AcquireLocks("1-s", ((name, False),))))
         with pytest.raises(WireError):
             commands.decode(commands.encode(ReleaseLocks("1-s", ((name, 1),))))
-    command = AcquireLocks("1-s", (("ä" * 100, False),), 3, 4)
+    command = AcquireLocks("1-s", (("ä" * 100, False),), priority=3, wait_ms=4)
     assert commands.decode(commands.encode(command)) == command

@@ -55,7 +55,11 @@ class TestPlaces:
     def test_the_estimate_has_a_maximum(self) -> None:
         """The number of places is unlimited, but JSON clients must be able to read the estimate."""
         drive = Drive()
-        drive.ask(SetRoom("r", 1, limits.LENGTH_MS_MAX, 1), JoinRoom("r"), JoinRoom("r"))
+        drive.ask(
+            SetRoom("r", window_size=1, window_interval_ms=limits.LENGTH_MS_MAX, active_windows=1),
+            JoinRoom("r"),
+            JoinRoom("r"),
+        )
         rows = plain(drive.machine.dump())
         ((_, (record,)),) = [row for row in rows if row[0] == "rooms"]
         joined = 5
@@ -69,11 +73,15 @@ class TestPlaces:
         """Even if there is a new room with the same name."""
         drive = room(3)
         assert drive.one(DeleteRoom("r")) == RoomDeleted("r")
-        drive.ask(SetRoom("r", 2, EVERY, 2), JoinRoom("r"))
+        drive.ask(
+            SetRoom("r", window_size=2, window_interval_ms=EVERY, active_windows=2), JoinRoom("r")
+        )
         assert drive.machine.rooms.place("r", 1, 1, 0) is None
         info = drive.machine.rooms.view("r", 0)
         assert info is not None
-        assert drive.machine.rooms.place("r", info.room_token, 1, 0) == PlaceView(1, "active", 0, 0)
+        assert drive.machine.rooms.place("r", info.room_token, 1, 0) == PlaceView(
+            position=1, status="active", ahead=0, eta_ms=0
+        )
         assert drive.machine.rooms.place("r", info.room_token, 0, 0) is None
         drive.at(EVERY)
         assert end(drive) == 2
@@ -83,7 +91,17 @@ class TestChecks:
     def test_the_first_step_waits_for_a_check_but_not_for_an_interval(self) -> None:
         """The room is due when it is created."""
         drive = Drive()
-        drive.ask(SetRoom("r", 2, 10 * EVERY, 2, 300), *[JoinRoom("r")] * 3, now_ms=100)
+        drive.ask(
+            SetRoom(
+                "r",
+                window_size=2,
+                window_interval_ms=10 * EVERY,
+                active_windows=2,
+                check_every_ms=300,
+            ),
+            *[JoinRoom("r")] * 3,
+            now_ms=100,
+        )
         drive.at(399)
         assert statuses(drive, 3) == ["waiting"]
         drive.at(400)
@@ -97,39 +115,76 @@ class TestChecks:
     def test_a_window_that_is_due_moves_at_the_next_check(self) -> None:
         """A check at exactly this time has already happened."""
         drive = Drive()
-        drive.ask(SetRoom("r", 1, EVERY, 2, 300), *[JoinRoom("r")] * 2, now_ms=0)
+        drive.ask(
+            SetRoom(
+                "r", window_size=1, window_interval_ms=EVERY, active_windows=2, check_every_ms=300
+            ),
+            *[JoinRoom("r")] * 2,
+            now_ms=0,
+        )
         drive.at(300)
         assert statuses(drive, 2) == ["active"]
         joined = drive.one(JoinRoom("r"), now_ms=300 + EVERY + 600)
-        assert joined == RoomJoined("r", 1, 3, "waiting", 0, 300, 0)
+        assert joined == RoomJoined(
+            "r", room_token=1, position=3, status="waiting", ahead=0, eta_ms=300, wall_ms=0
+        )
         joined = drive.one(JoinRoom("r"), now_ms=300 + EVERY + 700)
-        assert joined == RoomJoined("r", 1, 4, "waiting", 1, 200 + EVERY, 0)
+        assert joined == RoomJoined(
+            "r", room_token=1, position=4, status="waiting", ahead=1, eta_ms=200 + EVERY, wall_ms=0
+        )
         drive.at(300 + EVERY + 900)
         assert statuses(drive, 3, 4) == ["active", "waiting"]
 
     def test_no_step_happens_between_checks(self) -> None:
         """Even if the interval is shorter."""
         drive = Drive()
-        drive.ask(SetRoom("r", 1, 1, 1, 300), *[JoinRoom("r")] * 4, now_ms=0)
+        drive.ask(
+            SetRoom("r", window_size=1, window_interval_ms=1, active_windows=1, check_every_ms=300),
+            *[JoinRoom("r")] * 4,
+            now_ms=0,
+        )
         ends = [(drive.at(now_ms), end(drive))[1] for now_ms in (299, 300, 599, 600, 900)]
         assert ends == [1, 2, 2, 3, 4]
 
     def test_are_set_when_a_room_is_created(self) -> None:
         """An existing room keeps them, and with `only_new` all its settings."""
         drive = Drive()
-        drive.ask(SetRoom("r", 1, EVERY, 2, 300), now_ms=0)
-        assert drive.one(SetRoom("r", 9, 9, 9, only_new=True)) == RoomSet(
-            "r", 1, EVERY, 2, 1, False, AdmissionRate(1, EVERY)
+        drive.ask(
+            SetRoom(
+                "r", window_size=1, window_interval_ms=EVERY, active_windows=2, check_every_ms=300
+            ),
+            now_ms=0,
         )
-        assert drive.one(SetRoom("r", 2, EVERY, 2)) == RoomSet(
-            "r", 2, EVERY, 2, 1, False, AdmissionRate(2, EVERY)
+        assert drive.one(
+            SetRoom("r", window_size=9, window_interval_ms=9, active_windows=9, only_new=True)
+        ) == RoomSet(
+            "r",
+            window_size=1,
+            window_interval_ms=EVERY,
+            active_windows=2,
+            room_token=1,
+            created=False,
+            rate=AdmissionRate(1, EVERY),
+        )
+        assert drive.one(
+            SetRoom("r", window_size=2, window_interval_ms=EVERY, active_windows=2)
+        ) == RoomSet(
+            "r",
+            window_size=2,
+            window_interval_ms=EVERY,
+            active_windows=2,
+            room_token=1,
+            created=False,
+            rate=AdmissionRate(2, EVERY),
         )
         drive.ask(*[JoinRoom("r")] * 2)
         drive.at(299)
         assert end(drive) == 1
         drive.at(300)
         assert end(drive) == 3
-        made = drive.one(SetRoom("s", 1, 1, 1, only_new=True))
+        made = drive.one(
+            SetRoom("s", window_size=1, window_interval_ms=1, active_windows=1, only_new=True)
+        )
         assert isinstance(made, RoomSet) and made.created
 
 
@@ -187,25 +242,44 @@ class TestChange:
     def test_differs_from_creation(self) -> None:
         """The same settings change nothing."""
         drive = room(1)
-        assert drive.one(SetRoom("r", 2, EVERY, 2)) == RoomSet(
-            "r", 2, EVERY, 2, 1, False, AdmissionRate(2, EVERY)
+        assert drive.one(
+            SetRoom("r", window_size=2, window_interval_ms=EVERY, active_windows=2)
+        ) == RoomSet(
+            "r",
+            window_size=2,
+            window_interval_ms=EVERY,
+            active_windows=2,
+            room_token=1,
+            created=False,
+            rate=AdmissionRate(2, EVERY),
         )
         assert drive.machine.core.events == []
-        changed = drive.one(SetRoom("r", 5, 50, 1))
-        assert changed == RoomSet("r", 5, 50, 1, 1, False, AdmissionRate(5, 50))
+        changed = drive.one(SetRoom("r", window_size=5, window_interval_ms=50, active_windows=1))
+        assert changed == RoomSet(
+            "r",
+            window_size=5,
+            window_interval_ms=50,
+            active_windows=1,
+            room_token=1,
+            created=False,
+            rate=AdmissionRate(limit=5, per_ms=50),
+        )
         assert [event.what for event in drive.machine.core.events] == ["changed"]
         assert end(drive) == 2
 
     def test_of_the_size_applies_immediately_before_the_first_visitor(self) -> None:
         """A corrected typing error delays no visitor."""
         drive = room(size=1)
-        drive.ask(SetRoom("r", 100, EVERY, 2), *[JoinRoom("r")] * 2)
+        drive.ask(
+            SetRoom("r", window_size=100, window_interval_ms=EVERY, active_windows=2),
+            *[JoinRoom("r")] * 2,
+        )
         assert statuses(drive, 1, 2) == ["active", "active"]
 
     def test_of_the_size_does_not_expire_places_earlier(self) -> None:
         """Places stay active for the same number of steps."""
         drive = room(30, size=10, active=5)
-        drive.ask(SetRoom("r", 2, EVERY, 5))
+        drive.ask(SetRoom("r", window_size=2, window_interval_ms=EVERY, active_windows=5))
         for step in range(1, 5):
             drive.at(step * EVERY)
             assert statuses(drive, 1, 10) == ["active", "active"]
@@ -215,7 +289,9 @@ class TestChange:
     def test_of_the_interval_keeps_the_minimum_active_time(self) -> None:
         """A place is active for at least 15 s."""
         drive = room(50)
-        drive.ask(SetRoom("r", 2, 1_000, 2), now_ms=EVERY)
+        drive.ask(
+            SetRoom("r", window_size=2, window_interval_ms=1_000, active_windows=2), now_ms=EVERY
+        )
         assert statuses(drive, 3, 4, 5) == ["active", "active", "waiting"]
         for second in range(1, 15):
             drive.at(EVERY + second * 1_000)
@@ -226,11 +302,13 @@ class TestChange:
     def test_of_the_interval_counts_from_the_last_step(self) -> None:
         """Shorter or longer, it applies immediately."""
         drive = room(9)
-        drive.ask(SetRoom("r", 2, 5 * EVERY, 2), now_ms=100)
+        drive.ask(
+            SetRoom("r", window_size=2, window_interval_ms=5 * EVERY, active_windows=2), now_ms=100
+        )
         assert drive.machine.next_deadline_ms() == 5 * EVERY
-        drive.ask(SetRoom("r", 2, 300, 2), now_ms=200)
+        drive.ask(SetRoom("r", window_size=2, window_interval_ms=300, active_windows=2), now_ms=200)
         assert drive.machine.next_deadline_ms() == 300
-        drive.ask(SetRoom("r", 2, 100, 2), now_ms=250)
+        drive.ask(SetRoom("r", window_size=2, window_interval_ms=100, active_windows=2), now_ms=250)
         assert drive.machine.next_deadline_ms() == 250
         drive.at(250)
         assert end(drive) == 4
@@ -240,12 +318,12 @@ class TestChange:
         """Fewer active windows apply from the next step."""
         drive = room(20, active=1)
         drive.at(EVERY)
-        drive.ask(SetRoom("r", 2, EVERY, 9))
+        drive.ask(SetRoom("r", window_size=2, window_interval_ms=EVERY, active_windows=9))
         assert statuses(drive, 1, 3) == ["expired", "active"]
         drive.at(2 * EVERY)
         drive.at(3 * EVERY)
         assert statuses(drive, 2, 3, 8, 9) == ["expired", "active", "active", "waiting"]
-        drive.ask(SetRoom("r", 2, EVERY, 1))
+        drive.ask(SetRoom("r", window_size=2, window_interval_ms=EVERY, active_windows=1))
         assert statuses(drive, 3) == ["active"]
         drive.at(4 * EVERY)
         assert statuses(drive, 8, 9) == ["expired", "active"]
@@ -253,7 +331,7 @@ class TestChange:
     def test_of_the_size_counts_from_the_next_step(self) -> None:
         """Admitted places stay admitted."""
         drive = room(20)
-        drive.ask(SetRoom("r", 5, EVERY, 2))
+        drive.ask(SetRoom("r", window_size=5, window_interval_ms=EVERY, active_windows=2))
         drive.at(EVERY)
         assert end(drive) == 7
 
@@ -266,13 +344,29 @@ class TestReading:
         drive.at(2 * EVERY)
         info = drive.machine.rooms.view("r", 2 * EVERY + 100)
         assert info == RoomView(
-            "r", 2, EVERY, 2, 1, 7, 1, 4, 2, 6, EVERY - 100, AdmissionRate(2, EVERY)
+            "r",
+            window_size=2,
+            window_interval_ms=EVERY,
+            active_windows=2,
+            room_token=1,
+            joined=7,
+            waiting=1,
+            active=4,
+            expired=2,
+            window_end=6,
+            next_slide_in_ms=EVERY - 100,
+            rate=AdmissionRate(2, EVERY),
         )
 
     def test_lists_by_name_in_pages(self) -> None:
         """With a prefix, and after a name."""
         drive = Drive()
-        drive.ask(*(SetRoom(name, 1, 1, 1) for name in ("b/2", "a", "b/1", "c")))
+        drive.ask(
+            *(
+                SetRoom(name, window_size=1, window_interval_ms=1, active_windows=1)
+                for name in ("b/2", "a", "b/1", "c")
+            )
+        )
         rooms = drive.machine.rooms
         assert [info.room for info in listed(rooms, 0)] == ["a", "b/1", "b/2", "c"]
         assert [info.room for info in listed(rooms, 0, prefix="b/", limit=1)] == ["b/1"]
@@ -289,14 +383,18 @@ class TestReading:
         """Existing ones can still be changed."""
         monkeypatch.setattr(limits, "ROOMS_MAX", 1)
         drive = room()
-        assert drive.one(SetRoom("s", 1, 1, 1)) == QueueFull("rooms", 1)
-        assert isinstance(drive.one(SetRoom("r", 1, 1, 1)), RoomSet)
+        assert drive.one(
+            SetRoom("s", window_size=1, window_interval_ms=1, active_windows=1)
+        ) == QueueFull("rooms", 1)
+        assert isinstance(
+            drive.one(SetRoom("r", window_size=1, window_interval_ms=1, active_windows=1)), RoomSet
+        )
 
     @pytest.mark.parametrize(
         "command",
         [
-            SetRoom("r", 9, 9, 9),
-            SetRoom("s", 9, 9, 9),
+            SetRoom("r", window_size=9, window_interval_ms=9, active_windows=9),
+            SetRoom("s", window_size=9, window_interval_ms=9, active_windows=9),
             JoinRoom("r"),
             JoinRoom("s"),
             DeleteRoom("r"),
@@ -318,7 +416,11 @@ class TestReading:
 def busy() -> Drive:
     """Return a machine with rooms in every state."""
     drive = room(7)
-    drive.ask(SetRoom("idle", 2, 50, 3), SetRoom("late", 1, 10, 1), now_ms=100)
+    drive.ask(
+        SetRoom("idle", window_size=2, window_interval_ms=50, active_windows=3),
+        SetRoom("late", window_size=1, window_interval_ms=10, active_windows=1),
+        now_ms=100,
+    )
     drive.at(EVERY)
     drive.ask(JoinRoom("late"), JoinRoom("late"))
     return drive

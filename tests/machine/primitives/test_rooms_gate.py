@@ -275,7 +275,15 @@ def test_the_size_of_a_gate_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_a_rate_is_spread_evenly(rate: tuple[int, int], window: tuple[int, int]) -> None:
-    room = Bench(SetRoom("r", None, None, 2, rate=AdmissionRate(*rate))).room
+    room = Bench(
+        SetRoom(
+            "r",
+            window_size=None,
+            window_interval_ms=None,
+            active_windows=2,
+            rate=AdmissionRate(*rate),
+        )
+    ).room
     assert room.settings[:2] == window
 
 
@@ -340,7 +348,7 @@ def test_the_polls_of_a_crowd_are_limited(
 
 
 def test_a_paused_room_without_a_gate_continues_its_step() -> None:
-    bench = Bench(SetRoom("r", 3, 60_000, 2))
+    bench = Bench(SetRoom("r", window_size=3, window_interval_ms=60_000, active_windows=2))
     bench.do(JoinRoom("r"), replace(bench.settings, paused=True), *[JoinRoom("r")] * 4)
     bench.do(bench.settings, after_ms=1_000)
     assert bench.active() == [1]
@@ -355,7 +363,16 @@ def test_a_paused_room_without_a_gate_continues_its_step() -> None:
 
 
 def test_early_visitors_get_a_random_order_and_later_ones_follow() -> None:
-    bench = Bench(SetRoom("r", 5, 60_000, 2, opens_at_ms=1_000, seed=7))
+    bench = Bench(
+        SetRoom(
+            "r",
+            window_size=5,
+            window_interval_ms=60_000,
+            active_windows=2,
+            opens_at_ms=1_000,
+            seed=7,
+        )
+    )
     bench.do(*[JoinRoom("r")] * 50, after_ms=999)
     early = [bench.room.place(position, 999, 999) for position in range(1, 51)]
     assert {(one.status, one.ahead, one.eta_ms) for one in early} == {("waiting", 49, 1)}

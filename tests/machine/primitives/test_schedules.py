@@ -266,7 +266,7 @@ class TestDueTimes:
         assert drive.one(answer) == DueTimeOutdated()
         drive.ask(DeleteSchedule("a"), every())
         assert drive.one(answer) == DueTimeOutdated()
-        assert drive.one(SetDueTime("x", 1, 50)) == DueTimeOutdated()
+        assert drive.one(SetDueTime("x", revision=1, due_at_ms=50)) == DueTimeOutdated()
 
     def test_schedules_without_a_due_time_are_in_order(self) -> None:
         """Of increasing revisions."""

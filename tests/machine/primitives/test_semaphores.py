@@ -57,37 +57,68 @@ class TestSet:
         drive, (a, b, c) = dock(1)
         drive.ask(ask(a), ask(b, wait_ms=500), ask(c, wait_ms=500))
         assert drive.ask(SetSemaphore("dock", 2)) == [
-            SemaphoreSet("dock", 2, False, 1, 1, 1, 2),
-            UnitsGranted("dock", b, 11, 1),
+            SemaphoreSet(
+                "dock",
+                limit=2,
+                created=False,
+                previous_limit=1,
+                held=1,
+                holder_count=1,
+                queue_length=2,
+            ),
+            UnitsGranted("dock", b, token=11, units=1),
         ]
 
     def test_a_lower_limit_does_not_revoke_grants(self) -> None:
         """New grants start when enough units were released."""
         drive, (a, b, c) = dock(3)
         drive.ask(ask(a, 2), ask(b, 1))
-        assert drive.one(SetSemaphore("dock", 1)) == SemaphoreSet("dock", 1, False, 3, 3, 2, 0)
+        assert drive.one(SetSemaphore("dock", 1)) == SemaphoreSet(
+            "dock", limit=1, created=False, previous_limit=3, held=3, holder_count=2, queue_length=0
+        )
         assert drive.one(ask(c, wait_ms=500)) == Queued("dock", 1)
         assert drive.ask(ReleaseSemaphore(a, "dock", 10)) == [UnitsReleased("dock", 2)]
         assert drive.ask(ReleaseSemaphore(b, "dock", 11)) == [
             UnitsReleased("dock", 1),
-            UnitsGranted("dock", c, 14, 1),
+            UnitsGranted("dock", c, token=14, units=1),
         ]
 
     def test_a_limit_of_zero_closes_a_semaphore(self) -> None:
         """Waiters remain until it is opened."""
         drive, (a, b, _) = dock(0)
-        assert drive.one(ask(a)) == SemaphoreFull("dock", 1, 0, 0, 0, None, 0, None, 0, 1)
+        assert drive.one(ask(a)) == SemaphoreFull(
+            "dock",
+            units=1,
+            held=0,
+            limit=0,
+            holders=0,
+            holder=None,
+            held_for_ms=0,
+            holder_token=None,
+            queue_length=0,
+            position=1,
+        )
         assert drive.one(ask(b, 5, wait_ms=500)) == Queued("dock", 1)
-        assert drive.ask(SetSemaphore("dock", 5))[1:] == [UnitsGranted("dock", b, 12, 5)]
+        assert drive.ask(SetSemaphore("dock", 5))[1:] == [
+            UnitsGranted("dock", b, token=12, units=5)
+        ]
 
     def test_a_waiter_above_a_new_limit_is_refused(self) -> None:
         """When it is the first one, because it would block the others."""
         drive, (a, b, c) = dock(3)
         drive.ask(ask(a), ask(b, 3, wait_ms=500), ask(c, wait_ms=500))
         assert drive.ask(SetSemaphore("dock", 2)) == [
-            SemaphoreSet("dock", 2, False, 3, 1, 1, 2),
-            SemaphoreTooSmall("dock", 3, 2),
-            UnitsGranted("dock", c, 11, 1),
+            SemaphoreSet(
+                "dock",
+                limit=2,
+                created=False,
+                previous_limit=3,
+                held=1,
+                holder_count=1,
+                queue_length=2,
+            ),
+            SemaphoreTooSmall("dock", units=3, limit=2),
+            UnitsGranted("dock", c, token=11, units=1),
         ]
 
     def test_the_number_of_semaphores_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -105,7 +136,7 @@ class TestPartOfAGrant:
         drive.ask(ask(a, 2), ask(b, 1))
         assert drive.one(ReleaseSemaphore(a, "dock", 10, units=9)) == UnitsReleased("dock", 2)
         assert drive.one(ReleaseSemaphore(a, "dock", 10, units=1)) == StaleToken(
-            "dock", 10, 11, "semaphore"
+            "dock", token=10, current_token=11, kind="semaphore"
         )
 
     def test_remaining_units_end_with_the_session(self) -> None:
@@ -121,8 +152,8 @@ class TestAcquire:
         """With its own token."""
         drive, (a, *_) = dock(3)
         assert drive.ask(ask(a), ask(a, 2)) == [
-            UnitsGranted("dock", a, 10, 1),
-            UnitsGranted("dock", a, 11, 2),
+            UnitsGranted("dock", a, token=10, units=1),
+            UnitsGranted("dock", a, token=11, units=2),
         ]
         assert drive.one(ReleaseSemaphore(a, "dock", 10)) == UnitsReleased("dock", 1)
         assert drive.machine.semaphores.view("dock", 0) == view_of("dock", 3, 2, ((a, 11, 2, 0),))
@@ -133,15 +164,15 @@ class TestAcquire:
         assert drive.one(ask(c, 1, wait_ms=500)) == Queued("dock", 2)
         assert drive.ask(ReleaseSemaphore(a, "dock", 10)) == [
             UnitsReleased("dock", 2),
-            UnitsGranted("dock", b, 12, 2),
-            UnitsGranted("dock", c, 13, 1),
+            UnitsGranted("dock", b, token=12, units=2),
+            UnitsGranted("dock", c, token=13, units=1),
         ]
 
     def test_priorities(self) -> None:
         """Smaller numbers first, then in order of arrival."""
         drive, (a, b, c) = dock(3)
         drive.ask(ask(a, 2), ask(b, 2, wait_ms=500))
-        assert drive.one(ask(c, 1, priority=-1)) == UnitsGranted("dock", c, 11, 1)
+        assert drive.one(ask(c, 1, priority=-1)) == UnitsGranted("dock", c, token=11, units=1)
         assert drive.one(ask(a, 1, wait_ms=500, priority=-2)) == Queued("dock", 1)
 
     def test_limits(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -166,14 +197,18 @@ class TestAcquire:
         drive.ask(ask(a), ask(b), ask(c, 2, wait_ms=500))
         monkeypatch.setattr(limits, "GRANTS_PER_SEMAPHORE_MAX", 2)
         assert drive.ask(SetSemaphore("dock", 9))[1:] == []
-        assert drive.ask(ReleaseSemaphore(a, "dock", 10))[1:] == [UnitsGranted("dock", c, 12, 2)]
+        assert drive.ask(ReleaseSemaphore(a, "dock", 10))[1:] == [
+            UnitsGranted("dock", c, token=12, units=2)
+        ]
 
 
 class TestRelease:
     def test_release_requires_the_current_token(self) -> None:
         drive, (a, b, _) = dock(2)
         drive.ask(ask(a), ask(b))
-        assert drive.one(ReleaseSemaphore(a, "dock", 9)) == StaleToken("dock", 9, 11, "semaphore")
+        assert drive.one(ReleaseSemaphore(a, "dock", 9)) == StaleToken(
+            "dock", token=9, current_token=11, kind="semaphore"
+        )
         assert drive.one(ReleaseSemaphore(a, "dock", 11)) == NotHolder("dock", a, "semaphore")
         assert drive.one(ReleaseSemaphore(a, "dock", 10)) == UnitsReleased("dock", 1)
         assert drive.one(ReleaseSemaphore(b, "dock", 11)) == UnitsReleased("dock", 1)
@@ -187,7 +222,10 @@ class TestSessions:
         """In the same step, for the next waiters."""
         drive, (a, b, c) = dock(2)
         drive.ask(ask(a), ask(a), ask(b, 2, wait_ms=900), ask(c, wait_ms=900))
-        assert drive.ask(CloseSession(a)) == [SessionClosed(a), UnitsGranted("dock", b, 12, 2)]
+        assert drive.ask(CloseSession(a)) == [
+            SessionClosed(a),
+            UnitsGranted("dock", b, token=12, units=2),
+        ]
         assert [event.what for event in drive.machine.core.events] == [
             "closed",
             "lost",
@@ -201,15 +239,26 @@ class TestSessions:
         drive.ask(SetSemaphore("dock", 1), now_ms=0)
         a, b, c = drive.open(100, 100, 1000)
         drive.ask(ask(a), ask(b, wait_ms=500), ask(c, wait_ms=500))
-        assert drive.at(100) == [SessionExpired(b), UnitsGranted("dock", c, 6, 1)]
+        assert drive.at(100) == [SessionExpired(b), UnitsGranted("dock", c, token=6, units=1)]
 
     def test_a_wait_times_out(self) -> None:
         """The refusal has the last position, and later waiters can be granted."""
         drive, (a, b, c) = dock(3)
         drive.ask(ask(a, 2), ask(b, 2, wait_ms=50), ask(c, 1, wait_ms=500))
         assert drive.at(50) == [
-            SemaphoreFull("dock", 2, 2, 3, 1, a, 50, 10, 1, 1),
-            UnitsGranted("dock", c, 11, 1),
+            SemaphoreFull(
+                "dock",
+                units=2,
+                held=2,
+                limit=3,
+                holders=1,
+                holder=a,
+                held_for_ms=50,
+                holder_token=10,
+                queue_length=1,
+                position=1,
+            ),
+            UnitsGranted("dock", c, token=11, units=1),
         ]
 
     def test_a_disconnected_client_leaves_the_queue(self) -> None:
@@ -219,7 +268,7 @@ class TestSessions:
         assert drive.ask(Abandon(seq)) == [
             Withdrawn(),
             Abandoned(),
-            UnitsGranted("dock", c, 11, 1),
+            UnitsGranted("dock", c, token=11, units=1),
         ]
 
 

@@ -88,7 +88,9 @@ class TestPut:
     def test_the_last_one_of_repeated_tasks_counts(self) -> None:
         drive = PoolDrive()
         twice = PutTasks("p", (NewTask("a", b"1"), NewTask("a", b"2")))
-        assert drive.one(twice) == TasksPut("p", 1, 0, 0, 0, 1)
+        assert drive.one(twice) == TasksPut(
+            "p", added=1, updated=0, unchanged=0, removed=0, total=1
+        )
         assert drive.task().data == b"2"
 
     def test_settings_of_the_pool_remain_until_they_are_changed(self) -> None:
@@ -119,7 +121,9 @@ class TestPut:
         held = drive.held(old)
         good = PutTasks("p", (NewTask("a", b"good", max_failures=most),))
         if is_put_first:
-            assert drive.one(good) == TasksPut("p", 0, 1, 0, 0, 1)
+            assert drive.one(good) == TasksPut(
+                "p", added=0, updated=1, unchanged=0, removed=0, total=1
+            )
         if end == "expires":
             drive.at(100)
         else:
@@ -127,11 +131,15 @@ class TestPut:
             final = end == "fails for good"
             drive.one(ReleaseTasks(old, "p", held, delay_ms, Failure("E", "m"), final))
         if not is_put_first:
-            assert drive.one(good) == TasksPut("p", 0, 1, 0, 0, 1)
+            assert drive.one(good) == TasksPut(
+                "p", added=0, updated=1, unchanged=0, removed=0, total=1
+            )
         (task,) = drive.work(other).tasks
         assert (task.data, task.attempt, task.failures) == (b"good", 1, 0)
         # The task can fail with the new data, too.
-        final = ReleaseTasks(other, "p", ((task.id, task.token),), 0, Failure("E", "m"), True)
+        final = ReleaseTasks(
+            other, "p", ((task.id, task.token),), error=Failure("E", "m"), final=True
+        )
         drive.one(final)
         assert drive.ids(other) == []
 
@@ -157,7 +165,9 @@ class TestPut:
         assert drive.machine.counts().pools == 0
         drive.ask(put("a", "b"))
         assert drive.one(put("c")) == QueueFull("tasks of a pool", 2)
-        assert drive.one(put("c", "d", replace=True)) == TasksPut("p", 2, 0, 0, 2, 2)
+        assert drive.one(put("c", "d", replace=True)) == TasksPut(
+            "p", added=2, updated=0, unchanged=0, removed=2, total=2
+        )
         many = PutTasks("q", (NewTask("a"), NewTask("b")))
         assert drive.one(many) == QueueFull("tasks", 3)
         assert isinstance(drive.one(PutTasks("q", (NewTask("a"),))), TasksPut)
@@ -301,8 +311,8 @@ class TestWaiting:
         drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put())
-        assert drive.one(Work(one, "p", None, 500)) == Queued("p", 1)
-        assert drive.one(Work(two, "p", None, 500)) == Queued("p", 2)
+        assert drive.one(Work(one, "p", wait_ms=500)) == Queued("p", 1)
+        assert drive.one(Work(two, "p", wait_ms=500)) == Queued("p", 2)
         responses = drive.ask(put("a"))
         assert isinstance(responses[1], Worked)
         assert (responses[1].session, [task.id for task in responses[1].tasks]) == (one, ["a"])
@@ -321,7 +331,7 @@ class TestWaiting:
         drive = PoolDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put())
-        drive.ask(Work(one, "p", None, 500), Work(two, "p", 1, 500))
+        drive.ask(Work(one, "p", wait_ms=500), Work(two, "p", limit=1, wait_ms=500))
         responses = drive.ask(put(*"abcd"))
         given = [[task.id for task in worked.tasks] for worked in responses[1:]]  # type: ignore[attr-defined]
         assert given == [["a", "b"], ["c"]]
@@ -332,7 +342,7 @@ class TestWaiting:
         one, two = drive.open(100, 1000, now_ms=0)
         drive.ask(put("a"))
         drive.work(one)
-        drive.ask(Work(two, "p", None, 500))
+        drive.ask(Work(two, "p", wait_ms=500))
         (responses,) = drive.at(100)
         assert isinstance(responses, Worked)
         assert [task.id for task in responses.tasks] == ["a"]
@@ -343,7 +353,7 @@ class TestWaiting:
         one, two = drive.open(100, 100, now_ms=0)
         drive.ask(put("a"))
         drive.work(one)
-        drive.ask(Work(two, "p", None, 500))
+        drive.ask(Work(two, "p", wait_ms=500))
         assert drive.at(100) == [SessionExpired(two)]
         assert drive.task().holder is None
 
@@ -353,7 +363,7 @@ class TestWaiting:
         one, two = drive.open(1000, 1000)
         drive.ask(put("a", "b", give_back=True))
         drive.work(one)
-        drive.ask(Work(two, "p", None, 500))
+        drive.ask(Work(two, "p", wait_ms=500))
         first = drive.work(one)
         _, second = drive.ask(ReleaseTasks(one, "p", given_back(first)))
         assert isinstance(second, Worked)
@@ -365,7 +375,7 @@ class TestWaiting:
         drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put())
-        drive.ask(Work(session, "p", None, 500))
+        drive.ask(Work(session, "p", wait_ms=500))
         assert drive.ask(Abandon(3)) == [Withdrawn(), Abandoned()]
         drive.ask(put("a"))
         assert drive.task().holder is None
@@ -375,8 +385,8 @@ class TestWaiting:
         drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put())
-        drive.ask(Work(session, "p", 1, 500))
-        assert drive.one(Work(session, "p", 9, 500)) == Queued("p", 1)
+        drive.ask(Work(session, "p", limit=1, wait_ms=500))
+        assert drive.one(Work(session, "p", limit=9, wait_ms=500)) == Queued("p", 1)
         responses = drive.ask(put("a", "b"))
         assert responses[1] == responses[2]
         assert isinstance(responses[1], Worked)
@@ -388,7 +398,7 @@ class TestWaiting:
         drive = PoolDrive()
         (session,) = drive.open(1000)
         drive.ask(put())
-        assert drive.one(Work(session, "p", None, 500)) == QueueFull("parked requests", 0)
+        assert drive.one(Work(session, "p", wait_ms=500)) == QueueFull("parked requests", 0)
         assert drive.machine.counts().pool_workers == 0
 
 
@@ -452,7 +462,7 @@ class TestFinish:
         one, two = drive.open(1000, 1000)
         drive.ask(put("a", "b"))
         drive.work(one)
-        drive.ask(Work(two, "p", None, 500))
+        drive.ask(Work(two, "p", wait_ms=500))
         first, second = drive.ask(LeavePool(one, "p"))
         assert first == PoolLeft("p", 2)
         assert isinstance(second, Worked)
@@ -460,9 +470,12 @@ class TestFinish:
         assert drive.one(LeavePool(one, "p")) == PoolLeft("p", 0)
         drive.ask(put(replace=True))
         drive.ask(ReleaseTasks(two, "p", given_back(drive.work(two))))
-        drive.ask(Work(two, "p", None, 500))
+        drive.ask(Work(two, "p", wait_ms=500))
         responses, left = drive.ask(LeavePool(two, "p"))
-        assert (responses, left) == (Worked("p", two, 0, (), ()), PoolLeft("p", 0))
+        assert (responses, left) == (
+            Worked("p", two, share=0, tasks=(), given_back=()),
+            PoolLeft("p", 0),
+        )
 
 
 class TestRemove:
@@ -472,7 +485,7 @@ class TestRemove:
         one, two = drive.open(1000, 1000)
         drive.ask(put("a", "b"))
         drive.ask(ReleaseTasks(one, "p", drive.held(one)[:1], 5_000))
-        drive.ask(Work(two, "p", None, 500))
+        drive.ask(Work(two, "p", wait_ms=500))
         assert drive.ask(RemovePool("p")) == [PoolNotFound("p"), PoolRemoved("p", 2)]
         counts = drive.machine.counts()
         assert (counts.pools, counts.tasks, counts.pool_workers, counts.parked) == (0, 0, 0, 0)
@@ -492,7 +505,7 @@ def busy() -> PoolDrive:
     one, two, three, four = drive.open(10**6, 10**6, 10**6, 10**6)
     drive.ask(put("x", "y", "z", "a", cap=2, give_back=True))
     drive.ask(Work(one, "p"), Work(two, "p", 1))
-    drive.ask(PutTasks("q", ()), Work(three, "q", 3, 500))
+    drive.ask(PutTasks("q", ()), Work(three, "q", limit=3, wait_ms=500))
     drive.ask(PutTasks("r", (NewTask("s", b"\xff", False, permanent=True),)))
     drive.ask(FinishTasks(four, "r", (("s", drive.one(Work(four, "r")).tasks[0].token),)))
     return drive
@@ -571,8 +584,8 @@ def test_blockers_are_holders_and_earlier_waiters() -> None:
     one, two, three = drive.open(1000, 1000, 1000)
     drive.ask(put("a"))
     ((_, token),) = drive.held(one)
-    drive.ask(Work(two, "p", None, 500))
-    drive.ask(Work(three, "p", None, 500))
+    drive.ask(Work(two, "p", wait_ms=500))
+    drive.ask(Work(three, "p", wait_ms=500))
     found = list(drive.machine.tasks.blockers("p", three, None))
     assert [(b.session, b.token, b.position) for b in found[:2]] == [
         (one, token, None),

@@ -85,7 +85,7 @@ class TestFailures:
         assert (task.state, task.holder, task.delayed_for_ms) == ("delayed", None, 100)
         drive.ask(put("b", "c"))
         assert drive.ids(one) == ["b", "c"]
-        assert drive.one(Work(two, "p", None, 500)) == Queued("p", 1)
+        assert drive.one(Work(two, "p", wait_ms=500)) == Queued("p", 1)
         assert drive.at(99) == []
         (responses,) = drive.at(100)
         assert isinstance(responses, Worked)
@@ -121,7 +121,9 @@ class TestFailures:
         assert drive.one(RunTask("p", "a")) == TaskRan("p", "a", "started")
         assert drive.work(session).tasks[0].failures == 0
         fail(drive, session)
-        assert drive.one(limited(max_failures=1)) == TasksPut("p", 0, 1, 0, 0, 1)
+        assert drive.one(limited(max_failures=1)) == TasksPut(
+            "p", added=0, updated=1, unchanged=0, removed=0, total=1
+        )
         assert drive.ids(session) == ["a"]
         assert drive.task().last_error is not None
 

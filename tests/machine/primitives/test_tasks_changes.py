@@ -97,7 +97,7 @@ class TestStopping:
         one, two = drive.open(1000, 1000)
         drive.ask(put("a"))
         held = drive.held(one)
-        drive.ask(RemoveTask("p", "a"), put("a"), Work(two, "p", None, 500))
+        drive.ask(RemoveTask("p", "a"), put("a"), Work(two, "p", wait_ms=500))
         _, responses = drive.ask(ReleaseTasks(one, "p", held))
         assert isinstance(responses, Worked)
         assert [task.id for task in responses.tasks] == ["a"]

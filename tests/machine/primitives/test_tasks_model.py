@@ -272,7 +272,7 @@ class Model:
             else:
                 wait = next(w for w in self.waits if w.order == number)
                 share = self.share(wait.pool)
-                self.resolve(wait, Worked(wait.pool, wait.session, share, (), ()))
+                self.resolve(wait, Worked(wait.pool, wait.session, share, tasks=(), given_back=()))
         for group in batch.groups:
             for request in group.requests:
                 id = RequestId(*group.origin, request.seq)
@@ -452,7 +452,13 @@ class Model:
             assert live is not None
             live.ends_ms = self.clock.time_ms + live.ttl_ms
             response = tuple(self.to_stop(stops, not command.stops_at_once))
-            return Worked(command.pool, live.id, 0, (), tuple(TaskToken(*one) for one in response))
+            return Worked(
+                command.pool,
+                live.id,
+                share=0,
+                tasks=(),
+                given_back=tuple(TaskToken(*one) for one in response),
+            )
         if stops and isinstance(command, (FinishTasks, ReleaseTasks)):
             return self.each(command)
         if isinstance(command, LeavePool):
@@ -586,7 +592,9 @@ class Model:
         )
         if not self.works(pool, command.session):
             return PoolLeft(pool.name, 0)
-        response = Worked(pool.name, command.session, self.share(pool.name), (), ())
+        response = Worked(
+            pool.name, command.session, self.share(pool.name), tasks=(), given_back=()
+        )
         for wait in [w for w in self.line(pool.name) if w.session == command.session]:
             self.resolve(wait, response)
         freed = self.tasks.held(pool.name, command.session)

@@ -61,7 +61,7 @@ def release(session: str, ticket: str, token: int | None) -> ReleaseTicket:
 
 def claimed(ticket: str, session: str, token: int, issuer: str) -> TicketClaimed:
     """Return the outcome of claiming a ticket without data."""
-    return TicketClaimed("lab", ticket, session, token, issuer, None, False)
+    return TicketClaimed("lab", ticket, session, token, issuer, data=None, is_text=False)
 
 
 def lab(*tickets: str) -> tuple[Drive, str, list[str]]:
@@ -86,7 +86,7 @@ class TestIssue:
         drive, provider, (a, *_) = lab("t", "u")
         drive.ask(claim(a))
         assert drive.one(issue(provider, "t", b"new")) == TicketIssued(
-            "lab", "t", provider, 6, False, None, a
+            "lab", "t", provider, token=6, created=False, taken_from=None, claimant=a
         )
         assert events_of(drive) == [("changed", provider, 6)]
         ticket = drive.machine.tickets.ticket("lab", "t", 0)
@@ -101,7 +101,9 @@ class TestIssue:
         """It has a new token, and the claim stays even if the first issuer ends."""
         drive, provider, (a, b, *_) = lab("t")
         drive.ask(claim(a))
-        assert drive.one(issue(b, "t")) == TicketIssued("lab", "t", b, 21, False, provider, a)
+        assert drive.one(issue(b, "t")) == TicketIssued(
+            "lab", "t", b, token=21, created=False, taken_from=provider, claimant=a
+        )
         assert events_of(drive) == [("lost", provider, 6), ("issued", b, 21)]
         drive.ask(CloseSession(provider))
         assert events_of(drive) == []
@@ -148,7 +150,9 @@ class TestIssue:
             Queued("lab", 2),
         ]
         assert drive.ask(issue(provider, "t")) == [
-            TicketIssued("lab", "t", provider, 21, True, None, None),
+            TicketIssued(
+                "lab", "t", provider, token=21, created=True, taken_from=None, claimant=None
+            ),
             claimed("t", a, 22, provider),
         ]
 
@@ -224,8 +228,28 @@ class TestClaim:
         """The ticket does not have to exist yet."""
         drive, provider, (a, b, c, _) = lab("t", "u")
         assert drive.one(claim(a, "u")) == claimed("u", a, 20, provider)
-        assert drive.one(claim(b, "u")) == NoTicketFree("lab", "u", 2, 1, a, 0, 20, 0, 1)
-        assert drive.one(claim(b, "v")) == NoTicketFree("lab", "v", 2, 1, None, 0, None, 0, 1)
+        assert drive.one(claim(b, "u")) == NoTicketFree(
+            "lab",
+            "u",
+            tickets=2,
+            claimed=1,
+            holder=a,
+            held_for_ms=0,
+            holder_token=20,
+            queue_length=0,
+            position=1,
+        )
+        assert drive.one(claim(b, "v")) == NoTicketFree(
+            "lab",
+            "v",
+            tickets=2,
+            claimed=1,
+            holder=None,
+            held_for_ms=0,
+            holder_token=None,
+            queue_length=0,
+            position=1,
+        )
         assert drive.one(claim(c, "v", wait_ms=500)) == Queued("lab", 1)
         assert drive.ask(issue(provider, "v"))[1:] == [claimed("v", c, 25, provider)]
 
@@ -235,8 +259,28 @@ class TestClaim:
         drive.ask(claim(a), claim(b, wait_ms=50), ClaimTicket(b, "attic", wait_ms=50), now_ms=10)
         assert drive.machine.counts().resources == 2
         assert drive.at(60) == [
-            NoTicketFree("lab", None, 1, 1, a, 50, 20, 0, 1),
-            NoTicketFree("attic", None, 0, 0, None, 0, None, 0, 1),
+            NoTicketFree(
+                "lab",
+                ticket=None,
+                tickets=1,
+                claimed=1,
+                holder=a,
+                held_for_ms=50,
+                holder_token=20,
+                queue_length=0,
+                position=1,
+            ),
+            NoTicketFree(
+                "attic",
+                ticket=None,
+                tickets=0,
+                claimed=0,
+                holder=None,
+                held_for_ms=0,
+                holder_token=None,
+                queue_length=0,
+                position=1,
+            ),
         ]
         assert drive.machine.counts().resources == 1
 
@@ -269,9 +313,13 @@ class TestRelease:
         """Stale tokens, other sessions, and free or unknown tickets are refused."""
         drive, _, (a, b, *_) = lab("t", "u")
         drive.ask(claim(a), claim(b))
-        assert drive.one(release(a, "t", 19)) == StaleToken("lab/t", 19, 20, "ticket")
+        assert drive.one(release(a, "t", 19)) == StaleToken(
+            "lab/t", token=19, current_token=20, kind="ticket"
+        )
         assert drive.one(release(b, "t", 20)) == NotHolder("lab/t", b, "ticket")
-        assert drive.one(release(b, "t", 19)) == StaleToken("lab/t", 19, 20, "ticket")
+        assert drive.one(release(b, "t", 19)) == StaleToken(
+            "lab/t", token=19, current_token=20, kind="ticket"
+        )
         assert drive.one(release(a, "t", 20)) == TicketReleased("lab", "t")
         assert drive.one(release(a, "t", 20)) == NotHolder("lab/t", a, "ticket")
         assert drive.one(release(a, "z", 20)) == TicketNotFound("lab", "z")
