@@ -46,7 +46,7 @@ def check_backends(**_: object) -> list[Any]:
     errors: list[Any] = []
     for backend in tasks.task_backends.all():
         if isinstance(backend, CoterieBackend):
-            errors += _check_places(backend.alias)
+            errors += _check_misplaced_options(backend.alias)
             try:
                 errors += _check(backend.config)
             except InvalidOption as error:
@@ -85,8 +85,8 @@ def _error(number: int, where: str, problem: str, hint: str) -> Any:
     return checks.Error(problem, hint=hint, obj=where, id=f"coterie.E{number:03}")
 
 
-def _check_places(alias: str) -> Iterator[Any]:
-    """Django ignores the keys beside BACKEND that it does not know."""
+def _check_misplaced_options(alias: str) -> Iterator[Any]:
+    """Yield an error for each option that is beside BACKEND instead of in OPTIONS. Django would ignore it."""
     for name in Options.__struct_encode_fields__:
         if name in settings.TASKS.get(alias, ()):
             yield _error(
@@ -109,14 +109,14 @@ def _check(config: Config) -> Iterator[Any]:
         problem = f"cannot import {module}, so its tasks are unknown: {why}"
         yield checks.Warning(problem, hint=hint, obj=config.where(), id="coterie.W005")
     yield from _check_group(config.where(), config.options.group_argument, known)
-    for queue, of_queue in config.per_queue.items():
+    for queue, queue_options in config.per_queue.items():
         where = config.where("PER_QUEUE", queue)
         yield from _check_queue(config, where, queue)
-        yield from _check_group(where, of_queue.group_argument, known)
-    for path, of_task in config.per_task.items():
+        yield from _check_group(where, queue_options.group_argument, known)
+    for path, task_options in config.per_task.items():
         where = config.where("PER_TASK", path)
         if path in config.tasks:
-            yield from _check_group(where, of_task.group_argument, [config.tasks[path]])
+            yield from _check_group(where, task_options.group_argument, [config.tasks[path]])
         else:
             yield _unknown_task(config, where, path)
     for name, schedule in config.schedules.items():

@@ -52,7 +52,7 @@ CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 CHECK_EVERY_S = 0.2
 
 STDERR = 2
-# As JSON, a byte can take six, and the parent reads lines of up to 64 KiB.
+# How much of standard error is kept. In JSON, one byte can become six, and the parent reads lines of up to 64 KiB.
 TAIL_BYTES = 8 << 10
 # The largest pipe of Linux, so that one read empties it.
 PIPE_BYTES_MAX = 1 << 20
@@ -175,8 +175,8 @@ class CommandGuard:
             self._send(failed=error.errno)
             self._is_finished = True
         else:
-            # So that Ctrl-Z does not stop this process. Also, the kernel ignores Ctrl-Z if no shell
-            # could continue the job, but only if the job has no parent in the same session.
+            # Leave the session, so that Ctrl-Z does not stop the guard. There is a second reason: the kernel
+            # ignores Ctrl-Z for a job that no shell could continue, but only if its parent is in another session.
             os.setsid()
             if reading is not None and writing is not None:
                 os.close(writing)
@@ -185,7 +185,8 @@ class CommandGuard:
 
     def _check(self, command: subprocess.Popen[bytes]) -> None:
         """Collect ended processes, and enforce the deadlines."""
-        has_children, had_ended = self._reap(command), self._has_ended
+        has_children = self._reap(command)
+        had_ended = self._has_ended
         if command.returncode is not None:
             self._has_ended = True
             self._is_ending |= command.returncode < 0
@@ -246,7 +247,7 @@ class CommandGuard:
         Daemons, which have left the session and whose parent has ended, are included only if all
         processes have to stop.
 
-        Parents come first: a script whose child is stopped before it would start its next step.
+        Parents come first. If a child got its signal first, its script could start the next step.
         """
         command = self._command
         if command is None:
@@ -341,7 +342,8 @@ def _write_stderr(data: bytes) -> None:
     """Write to standard error; drop the data if that is closed."""
     at = 0
     while at < len(data):
-        # A pipe does not mix such a piece with the lines of other commands.
+        # A write of up to PIPE_BUF bytes is atomic. End it after a whole line if there is one, so
+        # that the output of other commands cannot get into the middle of a line.
         limit = at + select.PIPE_BUF
         end = limit if limit >= len(data) else data.rfind(b"\n", at, limit) + 1 or limit
         try:
@@ -420,7 +422,10 @@ def _names(processes: list[Process]) -> list[str]:
 
 
 def _handle_signals(on_signal: Callable[[int], None]) -> int:
-    """Survive signals for the command; return a descriptor that is readable after each signal."""
+    """Handle the signals that are meant for the command, so that they do not end the guard.
+
+    Return a descriptor that is readable after each signal.
+    """
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
     signal.set_wakeup_fd(writing, warn_on_full_buffer=False)

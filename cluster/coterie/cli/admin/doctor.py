@@ -93,9 +93,10 @@ def command(
             from coterie.gateway.credentials.principals import root_token
 
             os.environ.setdefault("COTERIE_ACCESS_TOKEN", root_token(config.secret[0].encode()))
-        findings += [Finding("settings", "warning", warning) for warning in config.warnings] or [
-            Finding("settings", "ok", f"node {config.node} of cluster {config.cluster}")
-        ]
+        findings += [Finding("settings", "warning", warning) for warning in config.warnings]
+        if not config.warnings:
+            summary = f"node {config.node} of cluster {config.cluster}"
+            findings.append(Finding("settings", "ok", summary))
     if config is not None and config.has_https:
         use_certificate_of(config)
     findings += asyncio.run(examine(config, endpoints, timeout_ms))
@@ -153,8 +154,9 @@ async def examine(
             found = f"this node does not respond at {own[0]}: {failures.pop(own[0])}"
             findings.append(checks.Finding("node", "warning", found, "start it: coterie serve"))
         findings += checks.data_folder(config)
+        is_folder_usable = findings[-1].state == "ok"
         findings += checks.disk_space(config)
-        if findings[-2].state == "ok":
+        if is_folder_usable:
             findings += checks.sync_speed(config)
         findings += checks.certificate(config, wall_ms() / 1_000)
         findings += checks.open_files()
@@ -163,16 +165,16 @@ async def examine(
         findings += await asyncio.gather(*(probe(config, peer, address) for peer, address in peers))
     if states or failures:
         findings += checks.cluster_health(states, failures, config)
-    if (
-        states
-        and config is not None
-        and config.access
-        and set(config.fronts) - settings.FRONTS_WITHOUT_ROLE
-    ):
+    if states and config is not None and _needs_front_role(config):
         findings += _front_role(config, states, timeout_ms)
     findings += checks.warnings(*request_warnings(states, failures, timeout_ms))
     findings += await _clocks({each.node: url for url, each in states.items()}, timeout_ms)
     return findings
+
+
+def _needs_front_role(config: settings.Config) -> bool:
+    """Return whether a front of the node gives its clients the rights of `front_role`."""
+    return config.access and not set(config.fronts) <= settings.FRONTS_WITHOUT_ROLE
 
 
 def _front_role(config: settings.Config, urls: Iterable[str], timeout_ms: int) -> list[Finding]:
@@ -223,7 +225,7 @@ async def _clocks(urls: dict[str, str], timeout_ms: int) -> list[Finding]:
                     date = parsedate_to_datetime(response.headers["Date"])
             except (aiohttp.ClientError, TimeoutError, OSError, KeyError, ValueError):
                 continue
-            # At once, because the next node may be slow.
+            # Read our clock now, not after the loop: the next node may be slow.
             ahead_ms[node] = round(date.timestamp() * 1_000) - wall_ms()
     return checks.clock_skew(ahead_ms)
 

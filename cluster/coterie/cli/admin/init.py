@@ -102,10 +102,10 @@ def command(backup: IO[bytes] | None, if_needed: bool, **options: Any) -> None:
         raise click.UsageError("--above and --keep-tokens need --from-backup")
     if backup is None and options["accept_broken_rules"]:
         raise click.UsageError("--accept-broken-rules needs --from-backup")
-    found("coterie init", backup, if_needed=if_needed, **options)
+    found_cluster("coterie init", backup, if_needed=if_needed, **options)
 
 
-def found(
+def found_cluster(
     verb: str,
     backup: IO[bytes] | None,
     *,
@@ -128,7 +128,7 @@ def found(
                 body = {
                     "backup": name,
                     "above": above or 0,
-                    "keep_tokens": _ids(keep_tokens),
+                    "keep_tokens": _token_ids(keep_tokens),
                     "accept_broken_rules": accept_broken_rules,
                 }
             first = nodes.init(body)
@@ -152,7 +152,8 @@ def found(
         echo_err(f"{len(names)} nodes tolerate no more failures than {len(names) - 1}.")
 
 
-def _ids(keep_tokens: str | None) -> list[str] | None:
+def _token_ids(keep_tokens: str | None) -> list[str] | None:
+    """Convert the value of --keep-tokens to the field of the request."""
     if keep_tokens is None:
         return None
     return {"all": ["*"], "none": []}.get(keep_tokens, keep_tokens.split(","))
@@ -235,7 +236,7 @@ class _Nodes:
             exit_with(exits.REFUSED, f"{self._verb}: {error}")
 
     def init(self, body: dict[str, object]) -> ClusterView:
-        """Ask the founder, and again while its peers are starting; return its first state."""
+        """Ask the founder to found the cluster, and return its state. Repeat that while its peers are starting."""
         # Loading a large backup takes minutes.
         client = blocking_client([self._url], _HOUR_MS, Policy(attempt_ms=_HOUR_MS, attempts_max=1))
         try:
@@ -252,24 +253,26 @@ class _Nodes:
     def until_ready(self) -> ClusterView:
         """Wait until all nodes have the log; return the first state of the ready cluster."""
         client = blocking_client([self._url], 10_000)
-        deadline_s, first = time.monotonic() + self._wait_s, None
+        deadline_s = time.monotonic() + self._wait_s
+        first_ready: ClusterView | None = None
         while True:
             try:
                 state = cluster_state(client)
             except CoterieError:
-                # The exit code of this error would mean that nothing has happened.
+                # Do not raise it: its exit code would mean that nothing has happened, but the cluster exists.
                 late = [self._url]
             else:
-                # A fixed position: with clients at work, some node always lags.
-                first = first or (state if state.ready else None)
-                wanted = max(2, (first or state).commit)
+                if first_ready is None and state.ready:
+                    first_ready = state
+                # Wait for a fixed position, not the latest: while clients write, some node always lags.
+                wanted = max(2, (first_ready or state).commit)
                 late = [
                     n.id
                     for n in state.nodes
                     if not n.connected or n.why_not_ready or (n.applied or 0) < wanted
                 ]
-                if first and state.ready and not late:
-                    return first
+                if first_ready and state.ready and not late:
+                    return first_ready
             if time.monotonic() >= deadline_s:
                 exit_with(
                     exits.REFUSED,
@@ -296,5 +299,6 @@ class _Nodes:
                 if not (error.retryable and error.definite) or time.monotonic() >= deadline_s:
                     raise
                 if error.detail != shown:
-                    echo_err(f"waiting: {(shown := error.detail)}")
+                    shown = error.detail
+                    echo_err(f"waiting: {shown}")
             time.sleep(POLL_S)

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from coterie.cli.admin.init import found, restore_options
+from coterie.cli.admin.init import found_cluster, restore_options
 from coterie.cli.support import exits
 from coterie.cli.support.options import echo_err, exit_with
 
@@ -54,4 +54,4 @@ def command(old: tuple[Path, ...], **options: Any) -> None:
         for warning in warnings:
             echo_err(f"warning: {warning}")
         backup.seek(0)
-        found("coterie recover", backup, accept_broken_rules=True, **options)
+        found_cluster("coterie recover", backup, accept_broken_rules=True, **options)

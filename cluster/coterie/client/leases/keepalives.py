@@ -80,7 +80,7 @@ class KeepaliveBatcher:
         return await waiter.result
 
     def _on_sent(self, sending: asyncio.Task[None]) -> None:
-        """End the waits of a closed client, whose task may have been cancelled before it took them."""
+        """Cancel the waiters if the client was closed, which can cancel `_send` before it has taken them."""
         while sending.cancelled() and self._waiters:
             self._waiters.pop().result.cancel()
 

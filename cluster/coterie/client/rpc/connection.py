@@ -144,7 +144,10 @@ class Connection:
         return max(self.timeout_ms, until_ms - self.clock())
 
     def needs_more_time(self, error: CoterieError) -> bool:
-        """Return whether a call with this error should be repeated until the end of a wait."""
+        """Return whether a call with this error should be repeated until the end of a wait.
+
+        For example, an acquire with a wait of an hour outlasts an outage, although one call has only ten seconds.
+        """
         if self._endpoints.cluster.id is None:
             # No node has ever responded, so a wrong address is more likely than an outage.
             return False
@@ -152,11 +155,11 @@ class Connection:
         return is_unlimited and error.retryable and not isinstance(error, Refused | WrongCluster)
 
     def awaits_token(self, error: CoterieError) -> bool:
-        """Return whether an error is the refusal of an access token that has worked and can be replaced."""
+        """Return whether the access token was refused although it has worked before, and a new one may arrive."""
         return self._endpoints.has_accepted_token and new_token_may_help(error.code, self._token)
 
     def is_refused_for_good(self, error: CoterieError) -> bool:
-        """Return whether an error ends a service. All others count as an outage."""
+        """Return whether a service, such as a worker, must stop after an error. After any other error, it tries again."""
         return isinstance(error, Refused) and not (error.retryable or self.awaits_token(error))
 
     async def send(self, request: ApiRequest[R], *, timeout_ms: int | None = None) -> R:
@@ -175,7 +178,7 @@ class Connection:
         """Send a request, and repeat it after failures if that is safe; see `AsyncClient.call`.
 
         Args:
-            on_unsent: called if it is cancelled before it has entered its window.
+            on_unsent: called if the call is cancelled while it waits for room in its window (`window.py`).
         """
         transport, replacements = self._transport(), self._endpoints.cluster.replacements
         if timeout_ms is None:
@@ -314,9 +317,10 @@ class Connection:
     async def _first_poll(
         self, poll: Request, timeout_ms: int | None, on_no_hold: Callable[[], None] | None
     ) -> Response:
-        """Send a burst of acquires through their window, with polls that return at once.
+        """Send the first request of an acquire.
 
-        Only those that really have to wait continue outside of it.
+        If many acquires are in progress, it goes through their window, and asks the node to respond at once
+        instead of waiting for the grant. So only acquires that really have to wait continue outside of the window.
         """
         transport = self._transport()
         if transport.acquires >= ACQUIRES_MAX:
@@ -338,7 +342,7 @@ class Connection:
             transport.acquires -= 1
 
     async def count_abandoned(self, release: asyncio.Task[Any]) -> None:
-        """Count an acquire that its caller has given up until its release has ended.
+        """Keep counting an abandoned acquire as in progress, until the task that releases it has ended.
 
         Otherwise, callers with short deadlines would cause releases faster than they are served.
         """
@@ -363,8 +367,9 @@ class Connection:
         Raises:
             GrantEnded: it was granted, and the grant has ended.
         """
-        # The same key without a wait. This settles a key whose request left the queue when we closed the
-        # connection. If the request has an outcome or still waits, the key belongs to another body.
+        # First send the same key without a wait. If the request left the queue when we closed the connection,
+        # the key is free, and this probe gives it an outcome. If the request has an outcome or still waits,
+        # the probe is refused because its body differs. Then repeat the original body to get that outcome.
         probe = request.with_wait(0)
         again = msgspec.structs.replace(request, wait_ms=0, later_ms=0)
         cluster = self._endpoints.cluster
@@ -424,7 +429,9 @@ class Connection:
                 sock_connect=self._policy.connect_ms / 1_000, sock_read=silent_ms / 1_000
             )
             transport = self._transport()
-            polls, watch, began = transport.polls[endpoint], object(), transport.loop.time()
+            # Register the watch like a poll, so that it is closed if its node turns out to be silent.
+            polls, watch = transport.polls[endpoint], object()
+            began = transport.loop.time()
             try:
                 async with asyncio.timeout(self._policy.attempt_ms / 1_000):
                     opening = await pool.get(
@@ -470,7 +477,7 @@ class Connection:
             await asyncio.sleep(backoff.next_ms() / 1_000)
 
     def subscribe(self, id: str, session: Subscriber) -> None:
-        """Pass the pushes of a session to it."""
+        """Pass the messages that nodes push for the session with this id to `session`."""
         self._transport().subscribers[id] = session
 
     # The cluster.
@@ -493,7 +500,7 @@ class Connection:
 
     async def _compare(self, transport: Transport) -> None:
         results = await transport.send_all(self._endpoints.probes(self.clock()))
-        # No `await` from here on: everything is lost before a request goes to the new cluster.
+        # No `await` from here on, so that all leases are lost before a request goes to the new cluster.
         if (why := self._endpoints.compare(results)) is None:
             return
         LOG.info("%s", why)

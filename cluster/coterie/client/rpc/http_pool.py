@@ -98,14 +98,15 @@ class _Resolver(aiohttp.abc.AbstractResolver):
 
 
 class _Connector(aiohttp.TCPConnector):
-    """Lets polls connect in turns, and notes when an attempt gets its connection.
+    """Limits how many polls connect at the same time, and records when an attempt has its connection.
 
-    A timeout or a cancellation does not show whether it had one.
+    An attempt without a connection has certainly sent nothing. After a timeout or a cancellation, aiohttp
+    does not tell us whether it had one.
     """
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(
+        self._connecting: defaultdict[str, asyncio.Semaphore] = defaultdict(
             lambda: asyncio.Semaphore(CONNECTING_POLLS_MAX)
         )
 
@@ -113,7 +114,7 @@ class _Connector(aiohttp.TCPConnector):
         if (running := _ATTEMPT.get(None)) is None:
             return await super().connect(*args, **options)
         sent = running.sent
-        async with self._turns[sent.endpoint] if sent.request.wait_ms else nullcontext():
+        async with self._connecting[sent.endpoint] if sent.request.wait_ms else nullcontext():
             connection = await super().connect(*args, **options)
         running.has_connected = True
         return connection
