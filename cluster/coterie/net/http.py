@@ -50,13 +50,13 @@ microseconds. The first step of a head usually runs immediately; all others take
 
 _PARSING_S: Final = 0.002
 _STEP_S: Final = 0.000_25
-"""The time in each loop iteration for those turns, and for one of them with the request that it starts."""
+"""All those turns get `_PARSING_S` in each loop iteration. One counts as at least `_STEP_S`, because it may start a request."""
 
 _STARTS_PER_ITERATION: Final = 64
 """With access control, the requests that start without a turn in one loop iteration, shared by all owners."""
 
 _NEW: Final = "\n"
-"""The owner of the starts of new connections. No principal has this name."""
+"""In that quota, the owner of the first requests of all new connections. No principal has this name."""
 
 _WRITE_BUFFER_BYTES: Final = 16 * 1024
 """With access control, a connection pauses and is counted if it has more unsent bytes."""
@@ -225,6 +225,7 @@ class HttpServer:
     def may_start(self, owner: str) -> bool:
         """Return whether a request may start without a turn, and count it."""
         if self._starts is None:
+            # The quota lasts for one loop iteration.
             self._starts = FairQuota(_STARTS_PER_ITERATION)
             asyncio.get_running_loop().call_soon(setattr, self, "_starts", None)
         return self._starts.take(owner)
@@ -319,10 +320,11 @@ class HttpConnection(web.RequestHandler):
         self._refusal: HttpError | None = None
         # Data that aiohttp has not got yet.
         self._unread = bytearray()
-        # The size of the incomplete head or body that aiohttp has got, and the end of that head.
+        # The size of the incomplete head or body that aiohttp has got. Also the last three bytes of
+        # that head, because the empty line that ends it can be split between two portions.
         self._passed_bytes = 0
         self._passed_end = b""
-        # Until the end of each request line.
+        # Set while the request line is passed, if its bytes that are not ASCII must be percent-encoded.
         self._encodes_line = settings.allows_any_target
         # The body that the handler reads, and how many more bytes it may have.
         self._body: StreamReader | None = None
@@ -331,7 +333,7 @@ class HttpConnection(web.RequestHandler):
         self._write_timer: asyncio.TimerHandle | None = None
         self._end_timer: asyncio.TimerHandle | None = None
         self._certificate_timer: asyncio.TimerHandle | None = None
-        # From a complete head until its response is sent.
+        # Set from a complete head until its response is sent.
         self._is_busy = False
         self._is_waiting = False
         self._is_refused = False
@@ -541,8 +543,9 @@ class HttpConnection(web.RequestHandler):
             self._limit_buffer()
 
     def begin_wait(self) -> bool:
-        """Declare that the response may take long. A client that closes its side of the connection has
-        then disconnected. Return False if it has already done so.
+        """Declare that the response may take long. Return False if the client has closed its side of the connection.
+
+        From now on, such a half close counts as a disconnect.
         """
         self._is_waiting = True
         return not self._is_half_closed
@@ -621,6 +624,12 @@ class HttpConnection(web.RequestHandler):
             self._server.parsing.run_later(self, step)
 
     def _pass_data(self, *, has_turn: bool = False) -> None:
+        """Pass the next portion of a head or a body to aiohttp.
+
+        Args:
+            has_turn: this is the connection's turn to parse. Without one, it passes only data that is
+                cheap to parse, and asks for a turn for the rest.
+        """
         if self._is_ending:
             return
         if self._body is not None:
@@ -717,7 +726,10 @@ class HttpConnection(web.RequestHandler):
         return bool(self._messages)
 
     def _limit_buffer(self) -> None:
-        """Call this also after reading a body, because aiohttp then continues to read from the socket."""
+        """Count the buffered bytes, and stop reading from the socket if there are too many.
+
+        Call this also after reading a body, because aiohttp then continues to read from the socket.
+        """
         self.hold_reading(len(self._unread) > UNREAD_BYTES_MAX)
         is_executed = self._is_busy and self._body is None
         head_bytes = 0 if is_executed else self.head_bytes

@@ -1,10 +1,13 @@
 """One channel and its operations.
 
-A channel reads ahead: it starts renewals and the ends of jobs as they arrive, and queues ordinary operations, which
-start in their order. So a lease does not depend on the backlog of its client, and the node knows how old that is.
+A channel *reads ahead*: it takes operations from its socket before it can start them. There are three classes:
 
-Releases of holds are in between. They overtake ordinary operations, and are not refused for being late. But a client
-sends one for each acquire that it gives up, so they can overload a node too. While its window is full, only a few pass.
+- Renewals and the ends of jobs start as they arrive. So a lease does not depend on the backlog of its client.
+- Ordinary operations wait in a queue, and start in their order. The node knows how long each one has waited, and
+  refuses it if that is too long.
+- Releases of holds overtake ordinary operations, and are never refused for being late. But a client sends one for each
+  acquire that it gives up, so they can overload a node too. While the node's window (`node/window.py`) is full, only a
+  few of them are in progress at a time.
 """
 
 from __future__ import annotations
@@ -45,17 +48,19 @@ from coterie.node.pending import RequestAnswered
 from coterie.shares import EVERYBODY, is_stranger
 
 _TURN_BYTES: Final = 16 * 1024
+"""How much work a channel may do in one turn. Work is measured in bytes of operations."""
+
 _OPERATION_BYTES: Final = 1024
-"""The work of one turn, and the work and memory of an operation without its fields."""
+"""Each operation counts as this much work and memory, plus the size of its fields."""
 
 _QUEUED_BYTES_MAX: Final = 1024 * 1024
-"""A channel with this much in its queue does not read ahead; with less, if the queues of its owner have their share."""
+"""A channel stops reading ahead when its queue has this size. It stops earlier if its owner has used up its share."""
 
 _URGENT_BYTES_MAX: Final = 64 * 1024
-"""Nor does one with this much in progress outside of the window, because all clients share one urgent queue."""
+"""It also stops with this much in progress outside of the window, because all clients share one urgent queue."""
 
 _PASSING_BYTES_MAX: Final = 512
-"""With less than this in progress outside of the node's window, a release passes it: two or three at a time."""
+"""A release may bypass a full window while less than this is in progress outside of it: two or three releases."""
 
 _CANCELLED_MAX: Final = 2_048
 """Limit of cancelled commands that are still on their way to the log. No other limit counts them."""
@@ -110,9 +115,9 @@ class Channel:
         self._on_closed = on_closed
         self._headers = Headers(authorization)
         self._content_type = replies.CBOR if is_cbor else replies.JSON
-        # Steps for the next turn; there is none while the client does not read.
+        # Steps for the next turn. The channel gets no turn while its client does not read.
         self._postponed: deque[Callable[[], None]] = deque()
-        # Of the renewals and releases in progress outside of the window.
+        # The size of the renewals and releases in progress outside of the window.
         self._urgent_bytes = 0
         self._watches: set[int] = set()
         self._watching = asyncio.Lock()
@@ -126,11 +131,11 @@ class Channel:
         self._releases: OrderedDict[Exchange, tuple[bytes, str]] = OrderedDict()
         self._queued_bytes = 0
         self._queued_bytes_max = _QUEUED_BYTES_MAX
-        # Ordinary operations are refused, so that it need not stop reading.
+        # If set, new ordinary operations are refused, so that the channel can keep reading renewals.
         self._is_almost_full = False
         # It has stopped reading ahead because of a limit.
         self._is_full = False
-        # Its part of the quota of all queues.
+        # The owner and the bytes that are counted for this queue in the quota of all queues.
         self._counted = EVERYBODY, 0
         self._bodies_bytes = 0
         # The operations that count for `OPERATIONS_MAX`: all but renewals and releases.
@@ -144,7 +149,7 @@ class Channel:
 
     @property
     def owner(self) -> str:
-        """Whose turns it uses."""
+        """The principal or address whose turns and shares it uses."""
         return self.connection.owner
 
     def force_close(self) -> None:
@@ -206,7 +211,7 @@ class Channel:
                 if items:
                     left -= self._accept(items.popleft(), now)
                 elif (frame := self._frames.next()) is not None:
-                    # In JSON, the fields are only skipped here.
+                    # JSON is much less work here: its fields are only skipped, and decoded later.
                     left -= _OPERATION_BYTES + len(frame[1]) // (1 if self.is_cbor else 64)
                     self._receive(*frame)
                 else:
@@ -253,7 +258,8 @@ class Channel:
             self._items.extend(messages.parse(payload, self.is_cbor))
             self._message_bytes = len(payload)
             if len(self._items) > 1:
-                # Before a release asks for a round of the node, so that all share its log entry.
+                # Schedule this before a release in the message asks for a round of the node.
+                # Then all operations of the message get into the same log entry.
                 self._scheduler.ordinary.run_later(self, self._start_queued)
         elif opcode == websocket.PING:
             self.connection.send(websocket.frame(websocket.PONG, payload))
@@ -344,7 +350,8 @@ class Channel:
         context = self._context
         if self._cancelled:
             self._cancelled = min(self._cancelled, context.node.in_progress)
-        # A take of tasks renews a lease, but can also wait. So it needs both a reserve and a limit.
+        # A take of tasks is urgent, because it renews a lease. But it can also wait, so it needs a limit.
+        # That limit is twice the usual one, so ordinary operations cannot use it up.
         factor = 2 if exchange.route.is_urgent else 1
         if (
             self._limited >= factor * OPERATIONS_MAX
@@ -387,12 +394,8 @@ class Channel:
 
     def _start_queued(self) -> bool:
         """Run some postponed steps, and start some operations; return whether there are more."""
-        left, queued, releases, postponed = (
-            _TURN_BYTES,
-            self._queued,
-            self._releases,
-            self._postponed,
-        )
+        left = _TURN_BYTES
+        queued, releases, postponed = self._queued, self._releases, self._postponed
         if self._is_closed or self.connection.writing_paused:
             return False
         if self._is_full:
@@ -403,7 +406,7 @@ class Channel:
             postponed.popleft()()
         self._refuse_late()
         if releases and self._window.is_full(self.owner):
-            # The log stands still. The response to one of the releases that have passed asks for the next turn.
+            # The window has no room. The response to a release that has bypassed it will ask for the next turn.
             self._count_queued()
             return bool(postponed)
         left = min(left, _OPERATION_BYTES * self._scheduler.operations_per_turn())
@@ -528,7 +531,7 @@ class Channel:
 
 
 def _urgent_bytes(exchange: Exchange) -> int:
-    """Return how much a renewal or a release counts for. A large one leaves room for others."""
-    # A list is work for each of its items. A result or a traceback is only copied.
+    """Return the size with which a renewal or a release counts. It is capped, so that a large one leaves room for others."""
+    # The bytes of a job (a result or a traceback) are only copied, so they are less work than a list of sessions.
     size = exchange.size // 32 if exchange.route.is_for_job else exchange.size
     return min(128 + size, _URGENT_BYTES_MAX // 2)

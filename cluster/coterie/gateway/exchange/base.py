@@ -37,7 +37,7 @@ LARGE_BYTES: Final = 2 * 1024
 
 
 class Client(Protocol):
-    """The protocol of an exchange: an HTTP request, or a channel.
+    """The transport of an exchange: an HTTP request, or a channel.
 
     Attributes:
         is_cbor: responses are in CBOR.
@@ -93,9 +93,9 @@ class Exchange(msgspec.Struct, eq=False):
     is_windowed: bool = False
     waits: bool = False
     is_abandoned: bool = False
-    # Its rights are checked.
+    # Its rights must be checked: access control is on, and the route is not open.
     _is_guarded: bool = False
-    # Its parts of the quotas of its owner.
+    # What it has taken from quotas, and gives back at its end: a place in a lane, and (owner, bytes).
     _lane: FairQuota | None = None
     _bytes: tuple[str, int] | None = None
     _task: asyncio.Task[None] | None = None
@@ -114,7 +114,7 @@ class Exchange(msgspec.Struct, eq=False):
         self._bytes = owner, counted + size
 
     def start_in_time(self, message: object) -> None:
-        """Start after a wait for a turn; or refuse, cheaply, if the wait shows that the node is overloaded."""
+        """Start a request that has waited for its turn. If it has waited too long, refuse it without decoding it."""
         context = self.context
         if context.clock() - self.arrived_at <= context.queue_timeout_s or self.route.is_urgent:
             self.start(message)
@@ -194,7 +194,7 @@ class Exchange(msgspec.Struct, eq=False):
         self.context.node.read(on_ready, timeout_ms=self.context.request_timeout_ms)
 
     def _begin_wait(self) -> None:
-        """Refuse to wait if the client has closed its side of the connection."""
+        """Mark the request as one that waits. Raise a Problem if the client has closed its side of the connection."""
         self.waits = True
         if not self.client.connection.begin_wait():
             raise Problem(
@@ -255,8 +255,10 @@ class Exchange(msgspec.Struct, eq=False):
         """Respond with an error; log those of the server."""
         if isinstance(error, Problem | CoterieError):
             problem = error if isinstance(error, Problem) else replies.from_error(error)
-            self._may_have_effect &= not problem.definite
-            self.context.admission.refused += type(error) is Overloaded
+            if problem.definite:
+                self._may_have_effect = False
+            if type(error) is Overloaded:
+                self.context.admission.refused += 1
             if problem.status >= replies.OUR_FAULT_STATUS_MIN:
                 fields = {"code": problem.code, "detail": problem.detail}
                 self._log(logging.WARNING, "request failed", problem.code, **fields)
@@ -280,10 +282,9 @@ class Exchange(msgspec.Struct, eq=False):
 
     def abandon(self, *, is_cancelled: bool = False) -> None:
         """Stop: the client has disconnected, or has cancelled the request and wants no grant."""
-        # Callers with short timeouts give up before they are refused, which must not hide an overload.
-        self.context.admission.refused += not self.waits and self.context.scheduler.is_congested(
-            self.owner
-        )
+        # A caller with a short timeout gives up before it is refused. Count it, or the overload would go unnoticed.
+        if not self.waits and self.context.scheduler.is_congested(self.owner):
+            self.context.admission.refused += 1
         self._withdraw(is_cancelled=is_cancelled)
         self._count(ABANDONED_STATUS)
 
