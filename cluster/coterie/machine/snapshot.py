@@ -130,7 +130,10 @@ class _KeyRecord(Record):
 
 
 class _ReceiversRecord(Record):
-    """The count of a grant, or with None, the token up to which counts are unknown."""
+    """How many further requests have received the grant with this token.
+
+    If `further` is None, the counts of all grants up to this token are unknown.
+    """
 
     token: int
     further: int | None
@@ -286,13 +289,13 @@ def _answers(core: Core, level: int) -> WeightedRows:
                 undelivered_since = answers.undelivered.get(seq, 0)
                 yield (
                     weight_of(size_of(answer)),
-                    [node, seq, _plain(answer, level), undelivered_since],
+                    [node, seq, _to_builtins(answer, level), undelivered_since],
                 )
 
 
 def _keys(core: Core, level: int) -> WeightedRows:
     for key in chain(core.requests.keys.by_name.values(), core.requests.slots.by_name.values()):
-        yield weight_of(key.size), _KEY.dump(key, outcome=_plain(key.outcome, level))
+        yield weight_of(key.size), _KEY.dump(key, outcome=_to_builtins(key.outcome, level))
 
 
 def _receivers(core: Core) -> WeightedRows:
@@ -305,7 +308,7 @@ def _receivers(core: Core) -> WeightedRows:
 def _backlog(backlog: Backlog, level: int) -> WeightedRows:
     for line, requests in backlog.items():
         for (node, boot), request in requests:
-            command = _plain(request.command, level)
+            command = _to_builtins(request.command, level)
             weight = weight_of(len(msgspec.msgpack.encode(command)))
             yield weight, _REQUEST.dump(request, line=line, node=node, boot=boot, command=command)
 
@@ -313,10 +316,13 @@ def _backlog(backlog: Backlog, level: int) -> WeightedRows:
 def _without_newer(records: WeightedRows, record_type: type[Record], level: int) -> WeightedRows:
     for weight, record in records:
         # Only the types show which values are records too, with newer fields of their own.
-        yield weight, _plain(msgspec.convert(record, record_type, builtin_types=(bytes,)), level)
+        yield (
+            weight,
+            _to_builtins(msgspec.convert(record, record_type, builtin_types=(bytes,)), level),
+        )
 
 
-def _plain(value: Command | Outcome | Record | None, level: int) -> Any:
+def _to_builtins(value: Command | Outcome | Record | None, level: int) -> Any:
     return msgspec.to_builtins(levels.plain(value, level), builtin_types=(bytes,))
 
 
@@ -376,7 +382,7 @@ def check(core: Core, rows: Iterable[list[Any]], newest: int) -> Iterator[None]:
 
 
 def load(core: Core, rows: Iterable[list[Any]], newest: int) -> tuple[Head, list[Session]]:
-    """Load the rows of a snapshot into an empty state. Return the first one, and `Restoring.missing`.
+    """Load the rows of a snapshot into an empty state. Return its head, and `Restoring.missing`.
 
     Args:
         newest: the newest feature level that this version reads.
@@ -403,7 +409,7 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> tuple[Head, list
         waits = _load_waits(core, reader, restoring)
         _load_requests(core, reader, waits)
         _load_receivers(core, reader)
-        _load_late_work(core, reader)
+        _load_postponed_work(core, reader)
     except LookupError as error:
         raise ValueError(
             f"invalid snapshot: a record refers to {error}, which is missing"
@@ -482,7 +488,7 @@ def _load_receivers(core: Core, reader: _Reader) -> None:
             core.receivers.further[record.token] = record.further
 
 
-def _load_late_work(core: Core, reader: _Reader) -> None:
+def _load_postponed_work(core: Core, reader: _Reader) -> None:
     for pending in reader.records("pending", _PendingRecord):
         core.pending[pending.kind, pending.name] = None
     for next_entry in reader.records("turn", _TurnRecord):

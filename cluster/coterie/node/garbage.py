@@ -25,6 +25,7 @@ class Collector:
     """Examines young objects often, and all objects only if much garbage is likely."""
 
     def __init__(self) -> None:
+        # The most blocks that a collection has left beyond those that the size of the state explains.
         self._unexplained = sys.getallocatedblocks()
         self._least_resident = 0
 
@@ -37,12 +38,15 @@ class Collector:
     def collect_young(self) -> None:
         """Examine the new objects. Call this about once a second.
 
-        Python counts new objects minus freed ones, so a state of constant size would stay young.
+        Python starts a collection by the number of new objects minus freed ones. With a state of constant size,
+        it would never start one, and the young objects would pile up for one long pause.
         """
         gc.collect(1)
 
     def collect_old(self, objects: int) -> None:
-        """Examine all objects if there are too many. Counting ten million takes 10 ms.
+        """Examine all objects if the process has many more blocks of memory than its state can explain.
+
+        Counting the blocks is cheap: ten million take 10 ms.
 
         Args:
             objects: number of objects in the state.
@@ -55,7 +59,8 @@ class Collector:
     def collect_large(self, memory_max: int) -> None:
         """Examine all objects if the process has grown beyond its limit. Call this about once a second.
 
-        Few blocks can be much garbage: the traceback of a refused request refers to its body.
+        `collect_old` misses garbage that has few but large blocks, such as the body of a refused request, to which
+        its traceback refers.
         """
         resident = resident_bytes()
         self._least_resident = min(self._least_resident, resident)
@@ -71,6 +76,7 @@ def dismantle(machine: Machine) -> None:
     The garbage collector does not track jobs, so it would never free the cycles through them. The records in the
     tables are not changed, nor are events and rights, which others may still read.
     """
+    # Walk through all objects of the machine, and empty each container on the way. `found` grows in the loop.
     found: list[object] = [machine.core, *machine.primitives]
     seen = {id(one) for one in (*found, machine.core.events)}
     found.remove(machine.access)

@@ -14,7 +14,8 @@ _CPU_S: Final = 10.0
 
 _SYNCS_MIN: Final = 10
 _SYNCING_S_MIN: Final = 10.0
-"""With fewer syncs in a minute, a single slow one would decide; unless they are few because they take this long."""
+"""The mean time of a sync needs this many syncs in a minute, or a single slow one would decide. Fewer are enough if
+they take this long together: then they are few because the disk is slow."""
 
 
 class Totals(NamedTuple):
@@ -34,19 +35,22 @@ class RecentTotals:
     """Turns counters into their recent increases."""
 
     def __init__(self) -> None:
-        self._seconds: deque[Totals] = deque()
+        self._cpu_period: deque[Totals] = deque()
         self._minute: deque[Totals] = deque()
-        self._all: deque[Totals] = deque()
+        self._kept: deque[Totals] = deque()
 
     def measure(self, now: Totals) -> dict[str, int]:
         """Store the counters, and return values by reason. Call this about once a second."""
-        minute_ago, long_ago = _shift(self._minute, now, _MINUTE_S), _shift(self._all, now, _KEPT_S)
+        minute_ago, long_ago = (
+            _add_sample(self._minute, now, _MINUTE_S),
+            _add_sample(self._kept, now, _KEPT_S),
+        )
         values = {
             "overloaded": now.overloaded - minute_ago.overloaded,
             "leader_changes": now.leader_changes - long_ago.leader_changes,
             "log_lines_dropped": now.log_lines_dropped - long_ago.log_lines_dropped,
         }
-        used, waited = _cpu_percent(_shift(self._seconds, now, _CPU_S), now)
+        used, waited = _cpu_percent(_add_sample(self._cpu_period, now, _CPU_S), now)
         if waited >= CPU_WAIT_PERCENT or used + waited >= CPU_BUSY_PERCENT:
             values |= {"cpu_used": used, "cpu_wait": waited}
         if (sync_ms := _sync_ms(minute_ago, now)) is not None:
@@ -55,7 +59,7 @@ class RecentTotals:
 
 
 def _cpu_percent(before: Totals, now: Totals) -> tuple[int, int]:
-    """Return the parts of a time in which the node has used a processor, and waited for one."""
+    """Return for what percentage of the time the node has used a processor, and for what it has waited for one."""
     period_s = max(now.at - before.at, _CPU_S)
     used = int(100 * (now.cpu_seconds - before.cpu_seconds) / period_s)
     # Several threads can wait at once, and one that ends takes its time out of the sum.
@@ -66,7 +70,8 @@ def _cpu_percent(before: Totals, now: Totals) -> tuple[int, int]:
 def _sync_ms(before: Totals, now: Totals) -> int | None:
     """Return the mean time that the disk has needed for a sync; None if that is unknown.
 
-    A sync also lasts while its thread waits for a processor, or for the interpreter of a busy node.
+    The measured time includes waits of its thread. So subtract the waits for a processor, and report nothing
+    while the node is busy, because the thread then also waits for the interpreter.
     """
     syncs, syncing_s = now.syncs - before.syncs, now.sync_seconds - before.sync_seconds
     has_enough = syncs >= _SYNCS_MIN or (syncs > 0 and syncing_s >= _SYNCING_S_MIN)
@@ -77,8 +82,8 @@ def _sync_ms(before: Totals, now: Totals) -> int | None:
     return int(1_000 * max(0.0, syncing_s - waited_s) / syncs)
 
 
-def _shift(samples: deque[Totals], now: Totals, period_s: float) -> Totals:
-    """Add a sample; return the newest one that is a period old, or else the oldest."""
+def _add_sample(samples: deque[Totals], now: Totals, period_s: float) -> Totals:
+    """Add a sample, and drop outdated ones. Return the one from a period ago, or the oldest if none is that old."""
     samples.append(now)
     while len(samples) > 1 and now.at - samples[1].at >= period_s:
         samples.popleft()

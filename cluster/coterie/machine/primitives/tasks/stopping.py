@@ -21,7 +21,7 @@ class PendingStop(NamedTuple):
 
     Attributes:
         token: token of the grant.
-        own: token of this record among the objects of the session.
+        own: the token under which this record is in `Session.owned`.
     """
 
     pool: str
@@ -32,7 +32,7 @@ class PendingStop(NamedTuple):
 
     @property
     def owned_key(self) -> Owned:
-        """The record among the objects of the session."""
+        """The key of this record in `Session.owned`."""
         return KIND, self.pool, f"{self.id}#{self.token} {_MARK}"
 
 
@@ -64,7 +64,7 @@ class PendingStops:
         return list(self._by_worker.get((pool, session), {}).values())
 
     def count(self, pool: str, session: str) -> int:
-        """Return their number."""
+        """Return how many tasks of a pool a session must stop."""
         return len(self._by_worker.get((pool, session), ()))
 
     def pop(self, pool: str, session: str | None, token: int | None) -> PendingStop | None:

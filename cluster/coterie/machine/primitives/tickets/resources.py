@@ -1,4 +1,11 @@
-"""Resources with their tickets, claims and queues, indexed for constant or logarithmic access."""
+"""Resources with their tickets, claims and queues, indexed for constant or logarithmic access.
+
+A ticket is *in service* if it can be claimed whenever it has no claim. Free tickets take *turns*: the one whose last
+claim is the oldest goes first.
+
+A claim can ask for several tickets. While it waits, the free tickets that match it are *kept* from later claims,
+which could otherwise take them one by one for ever. The *hand-over* gives freed tickets to the waiting claims.
+"""
 
 from __future__ import annotations
 
@@ -56,8 +63,10 @@ class Offer(Value, frozen=True):
 
 def ticket_bytes(data: bytes | None, labels: Labels, previous_issues: tuple[Offer, ...]) -> int:
     """Return `Ticket.data_bytes` for a ticket with these values."""
-    labels = sum(map(_labels, previous_issues), labels)
-    return size(data) + label_bytes(labels) + sizes(previous_issues) + 100 * len(previous_issues)
+    all_labels = sum(map(_labels, previous_issues), labels)
+    return (
+        size(data) + label_bytes(all_labels) + sizes(previous_issues) + 100 * len(previous_issues)
+    )
 
 
 @dataclass(slots=True, eq=False)
@@ -76,7 +85,8 @@ class Ticket:
             returns to the last one whose session still exists.
         principal: the principal of its issuer. The previous issues count for it, too.
         last_claim: token of its latest claim; 0 without one.
-        is_drained, is_leaving: it was drained by an operator, or by its issuer until the next issue.
+        is_drained: an operator has drained it.
+        is_leaving: its issuer has drained it. The next issue ends that.
     """
 
     counts_as: ClassVar[str] = "tickets"
@@ -170,7 +180,7 @@ class Group:
 
     @property
     def kept(self) -> AbstractSet[Ticket]:
-        """The free tickets that later claims do not get; none if the resource has too few."""
+        """The free tickets that are kept from later claims; none if too few tickets match to serve this group."""
         return self.free if self.matching >= self.needed else frozenset()
 
 
@@ -193,7 +203,7 @@ class Resource:
         freed: free tickets that waiting claims may get, in order of their turns. Empty after the hand-over.
         queue: all waiting claims.
         by_ticket: the waiting claims for one ticket without labels, by requested ticket.
-        groups: all others.
+        groups: all other waiting claims, by their labels and count.
     """
 
     counts_as: ClassVar[str] = "resources"
@@ -263,10 +273,12 @@ class Resource:
         released: set[Ticket] = set()
         for group in self._groups_of(ticket):
             if group.matching == group.needed:
-                released |= group.free  # The resource may have too few from now on.
+                released |= (
+                    group.free
+                )  # Too few tickets match now, so the group stops keeping these.
             group.matching -= 1
             group.free.discard(ticket)
-        self._examine(released)
+        self._offer_again(released)
         _remove(self.free, ticket)
         _remove(self.freed, ticket)
 
@@ -274,7 +286,8 @@ class Resource:
         labels = frozenset(ticket.labels)
         return [group for group in self.groups.values() if group.labels <= labels]
 
-    def _examine(self, tickets: AbstractSet[Ticket]) -> None:
+    def _offer_again(self, tickets: AbstractSet[Ticket]) -> None:
+        """Add tickets to `freed`, so that the next hand-over offers them to the waiting claims."""
         if tickets:
             new = sorted(tickets - set(self.freed), key=_turn)
             self.budget.spend(len(new) + 2 * len(self.freed) // ITEMS_PER_STEP)
@@ -296,7 +309,7 @@ class Resource:
         return filter(wanted.__contains__, tickets)
 
     def free_for(self, entry: ClaimQueueEntry) -> list[Ticket] | None:
-        """Return the tickets that a claim gets now, which may not be in the queue; None if it must wait."""
+        """Return the tickets that a claim can get now, or None if it must wait. The claim need not be in the queue."""
         free: Iterable[Ticket] = self.free
         if entry.ticket is not None:
             named = self.tickets.get(entry.ticket)
@@ -305,10 +318,11 @@ class Resource:
             free = self.among(self.groups[entry.group].free, self.free)
         elif entry.labels and self.free:
             free = self.among(self.with_labels(entry.labels), self.free)
-        ahead = [one.kept for one in self.groups.values() if one.queue[0].place < entry.place]
-        self.budget.spend(len(self.groups) + sum(map(len, ahead)) // ITEMS_PER_STEP)
+        kept = [one.kept for one in self.groups.values() if one.queue[0].place < entry.place]
+        self.budget.spend(len(self.groups) + sum(map(len, kept)) // ITEMS_PER_STEP)
+        kept_for_earlier_claims = set().union(*kept)
         found = []
-        for ticket in filterfalse(set().union(*ahead).__contains__, free):
+        for ticket in filterfalse(kept_for_earlier_claims.__contains__, free):
             self.budget.spend(1)
             if all(head.place >= entry.place for head in self._simple_heads(ticket)):
                 found.append(ticket)
@@ -338,6 +352,7 @@ class Resource:
         return min((*heads, *self._simple_heads(ticket)), key=_place, default=None)
 
     def _simple_heads(self, ticket: Ticket) -> list[ClaimQueueEntry]:
+        """Return the first waiting claim for any one ticket, and the first for this ticket by name."""
         return [queue[0] for wanted in (None, ticket.name) if (queue := self.by_ticket.get(wanted))]
 
     def enter(self, entry: ClaimQueueEntry) -> None:
@@ -365,7 +380,7 @@ class Resource:
                 del self.by_ticket[entry.ticket]
         else:
             queue = self.groups[key].queue
-            self._examine(self.groups[key].kept)
+            self._offer_again(self.groups[key].kept)
             if len(queue) == 1:
                 del self.groups[key]
         del queue[_rank(queue, entry)]
