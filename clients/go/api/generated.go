@@ -1792,14 +1792,14 @@ func (o ListTubes) Request() (Request, *TubePage) {
 
 // SetSchedule is the operation PUT /v1/schedules/{name}. Create a schedule, or change its settings.
 //
-// The slots of the interval `every` are multiples since 1970, or counted from `start`. `cron` has five
-// fields, or six with seconds first, and applies in `timezone`, by default UTC. `overlap`: if a run is
-// still in progress, the next one is skipped (the default), waits for its end (at most one does), or
-// runs at the same time. `jitter`: each run starts up to this much later. The slots of a `paused`
-// schedule are not caught up.
+// With `every`, the schedule is due at each multiple of that interval, counted from `start` or from
+// 1970. `cron` has five fields, or six with seconds first, and applies in `timezone`, by default UTC.
+// `overlap`: if a run is still in progress, the next one is skipped (the default), waits for its end
+// (at most one does), or runs at the same time. `jitter`: each run starts up to this long after its
+// due time. The runs that a `paused` schedule leaves out are not caught up.
 //
-// A run that would start later than `catchup_window` after its slot, because of an outage, is missed.
-// The default is the time to the next slot, at least a minute and at most a day.
+// A run that would start later than `catchup_window` after its due time, because of an outage, is
+// missed. The default is the time to the next due time, at least a minute and at most a day.
 //
 // A setting that is left out stays as it is; null gives it its default. This also holds inside `job`.
 // `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`.
@@ -2294,7 +2294,7 @@ func (o GetIdentity) Request() (Request, *PrincipalView) {
 // GetUsage is the operation GET /v1/usage. Show how much of a node's capacity you use, and your
 // limits.
 type GetUsage struct {
-	// the 20 largest users of each pool instead of your own shares; needs "read cluster"
+	// the 20 largest users of each quota instead of your own shares; needs "read cluster"
 	All bool `json:"-"`
 	// linearizable: reflects every acknowledged write; stale: the state of this node
 	Consistency string `json:"-"`
@@ -4104,8 +4104,8 @@ type RoomView struct {
 	Principal string `json:"principal,omitzero"`
 }
 
-// RunView is a schema of the API. A job of a schedule that is in progress. `due_at_ms` is its slot, in
-// milliseconds since 1970.
+// RunView is a schema of the API. A job of a schedule that is in progress. `due_at_ms` is its due
+// time, in milliseconds since 1970.
 //
 // `reserved_for_ms` is null unless the job is reserved.
 type RunView struct {
@@ -4123,7 +4123,7 @@ type RunView struct {
 // ScheduleJob is a schema of the API. The job that a schedule puts, with the options of a put. A new
 // schedule requires `tube`.
 //
-// The default of `body` and of `name` is the name of the schedule. A slot is skipped if its job is
+// The default of `body` and of `name` is the name of the schedule. A run is skipped if its job is
 // refused, because of its `key` or a limit.
 type ScheduleJob struct {
 	// 1..200 bytes of UTF-8 without control characters
@@ -4195,13 +4195,15 @@ type ScheduleSet struct {
 // progress, oldest first.
 //
 // `state` is `running` while a worker has its job, and otherwise the state of that job. Without a job,
-// it is `paused`; or `failed`, from the time when a job is given up or refused until the next slot; or
-// `over` if there is no further slot.
+// it is `paused`; or `failed`, from the time when a job is given up or refused until the next due
+// time; or `over` if there is no further due time.
 //
-// `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known
-// yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. The
-// default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one.
-// `fired`, `skipped` and `missed` count slots, and `failures` counts the failed attempts since the
+// `next_due_at_ms` is the next due time, in milliseconds since 1970; null if there is none, or if it
+// is not known yet. `next_run_at_ms` is that time plus the jitter. `buffered_due_at_ms` is the due
+// time of a run that waits for the current run to end.
+//
+// The default `catchup_window_ms` of a cron expression is that of its next due time, or 0 without one.
+// `fired`, `skipped` and `missed` count due times, and `failures` counts the failed attempts since the
 // last success. `failing`: the schedule has a warning because of these, or because it is `failed`.
 type ScheduleSummary struct {
 	Name  string `json:"name"`
@@ -4215,20 +4217,20 @@ type ScheduleSummary struct {
 	// milliseconds
 	CatchupWindowMs int64 `json:"catchup_window_ms"`
 	// milliseconds
-	JitterMs       int64       `json:"jitter_ms"`
-	Paused         bool        `json:"paused"`
-	Job            JobTemplate `json:"job"`
-	NextSlotMs     *int64      `json:"next_slot_ms"`
-	NextDueMs      *int64      `json:"next_due_ms"`
-	BufferedSlotMs *int64      `json:"buffered_slot_ms"`
-	Runs           []RunView   `json:"runs"`
-	Fired          int64       `json:"fired"`
-	Skipped        int64       `json:"skipped"`
-	Missed         int64       `json:"missed"`
-	Failures       int64       `json:"failures"`
-	Failing        bool        `json:"failing"`
-	LastError      *LastError  `json:"last_error"`
-	LastRun        *LastRun    `json:"last_run"`
+	JitterMs        int64       `json:"jitter_ms"`
+	Paused          bool        `json:"paused"`
+	Job             JobTemplate `json:"job"`
+	NextDueAtMs     *int64      `json:"next_due_at_ms"`
+	NextRunAtMs     *int64      `json:"next_run_at_ms"`
+	BufferedDueAtMs *int64      `json:"buffered_due_at_ms"`
+	Runs            []RunView   `json:"runs"`
+	Fired           int64       `json:"fired"`
+	Skipped         int64       `json:"skipped"`
+	Missed          int64       `json:"missed"`
+	Failures        int64       `json:"failures"`
+	Failing         bool        `json:"failing"`
+	LastError       *LastError  `json:"last_error"`
+	LastRun         *LastRun    `json:"last_run"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
@@ -4250,21 +4252,21 @@ type ScheduleView struct {
 	// milliseconds
 	CatchupWindowMs int64 `json:"catchup_window_ms"`
 	// milliseconds
-	JitterMs       int64       `json:"jitter_ms"`
-	Paused         bool        `json:"paused"`
-	Job            JobTemplate `json:"job"`
-	NextSlotMs     *int64      `json:"next_slot_ms"`
-	NextDueMs      *int64      `json:"next_due_ms"`
-	BufferedSlotMs *int64      `json:"buffered_slot_ms"`
-	Runs           []RunView   `json:"runs"`
-	Fired          int64       `json:"fired"`
-	Skipped        int64       `json:"skipped"`
-	Missed         int64       `json:"missed"`
-	Failures       int64       `json:"failures"`
-	Failing        bool        `json:"failing"`
-	LastError      *LastError  `json:"last_error"`
-	LastRun        *LastRun    `json:"last_run"`
-	History        []LastRun   `json:"history"`
+	JitterMs        int64       `json:"jitter_ms"`
+	Paused          bool        `json:"paused"`
+	Job             JobTemplate `json:"job"`
+	NextDueAtMs     *int64      `json:"next_due_at_ms"`
+	NextRunAtMs     *int64      `json:"next_run_at_ms"`
+	BufferedDueAtMs *int64      `json:"buffered_due_at_ms"`
+	Runs            []RunView   `json:"runs"`
+	Fired           int64       `json:"fired"`
+	Skipped         int64       `json:"skipped"`
+	Missed          int64       `json:"missed"`
+	Failures        int64       `json:"failures"`
+	Failing         bool        `json:"failing"`
+	LastError       *LastError  `json:"last_error"`
+	LastRun         *LastRun    `json:"last_run"`
+	History         []LastRun   `json:"history"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
@@ -4504,12 +4506,12 @@ type SessionsRevoked struct {
 	Sessions  int64  `json:"sessions"`
 }
 
-// ShareView is a schema of the API. How much of a pool a principal uses. `limit` changes with the use
+// ShareView is a schema of the API. How much of a quota a principal uses. `limit` changes with the use
 // of the others.
 //
 // For clients without a valid token, `principal` is empty, and `address` is set.
 type ShareView struct {
-	Pool      string `json:"pool"`
+	Quota     string `json:"quota"`
 	Principal string `json:"principal"`
 	Address   string `json:"address"`
 	Used      int64  `json:"used"`
@@ -4968,7 +4970,7 @@ type UnitsReleased struct {
 	Released bool `json:"released"`
 }
 
-// UsageView is a schema of the API. The shares at one node; only the pool `memory-bytes` is the same
+// UsageView is a schema of the API. The shares at one node; only the quota `memory-bytes` is the same
 // at all nodes.
 //
 // `rate`: requests per second that the client may send to each node, or null.
@@ -5042,8 +5044,8 @@ type WatchEvent struct {
 	Limit         *int64 `json:"limit,omitzero"`
 	PreviousLimit *int64 `json:"previous_limit,omitzero"`
 	ForMs         *int64 `json:"for_ms,omitzero"`
-	SlotMs        *int64 `json:"slot_ms,omitzero"`
-	Slots         *int64 `json:"slots,omitzero"`
+	DueAtMs       *int64 `json:"due_at_ms,omitzero"`
+	DueTimes      *int64 `json:"due_times,omitzero"`
 	Tasks         *int64 `json:"tasks,omitzero"`
 	Added         *int64 `json:"added,omitzero"`
 	Updated       *int64 `json:"updated,omitzero"`

@@ -346,8 +346,8 @@ export type WatchEvent = {
   limit?: number | null;
   previous_limit?: number | null;
   for_ms?: number | null;
-  slot_ms?: number | null;
-  slots?: number | null;
+  due_at_ms?: number | null;
+  due_times?: number | null;
   tasks?: number | null;
   added?: number | null;
   updated?: number | null;
@@ -1742,7 +1742,7 @@ export type JobTotals = {
   put: number;
   timeouts: number;
 };
-/** Create a schedule, or change its settings. A new one requires `job`, and `every` or `cron`. The slots of the interval `every` are multiples since 1970, or counted from `start`. `cron` has five fields, or six with seconds first, and applies in `timezone`, by default UTC. `overlap`: if a run is still in progress, the next one is skipped (the default), waits for its end (at most one does), or runs at the same time. `jitter`: each run starts up to this much later. The slots of a `paused` schedule are not caught up. A run that would start later than `catchup_window` after its slot, because of an outage, is missed. The default is the time to the next slot, at least a minute and at most a day. A setting that is left out stays as it is; null gives it its default. This also holds inside `job`. `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`. */
+/** Create a schedule, or change its settings. A new one requires `job`, and `every` or `cron`. With `every`, the schedule is due at each multiple of that interval, counted from `start` or from 1970. `cron` has five fields, or six with seconds first, and applies in `timezone`, by default UTC. `overlap`: if a run is still in progress, the next one is skipped (the default), waits for its end (at most one does), or runs at the same time. `jitter`: each run starts up to this long after its due time. The runs that a `paused` schedule leaves out are not caught up. A run that would start later than `catchup_window` after its due time, because of an outage, is missed. The default is the time to the next due time, at least a minute and at most a day. A setting that is left out stays as it is; null gives it its default. This also holds inside `job`. `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`. */
 export type SetScheduleBody = {
   /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
   every?: string | null;
@@ -1758,7 +1758,7 @@ export type SetScheduleBody = {
   paused?: boolean | null;
   job?: ScheduleJob;
 };
-/** The job that a schedule puts, with the options of a put. A new schedule requires `tube`. The default of `body` and of `name` is the name of the schedule. A slot is skipped if its job is refused, because of its `key` or a limit. */
+/** The job that a schedule puts, with the options of a put. A new schedule requires `tube`. The default of `body` and of `name` is the name of the schedule. A run is skipped if its job is refused, because of its `key` or a limit. */
 export type ScheduleJob = {
   /** 1..200 bytes of UTF-8 without control characters */
   tube?: string;
@@ -1808,9 +1808,9 @@ export type ScheduleView = {
   jitter_ms: number;
   paused: boolean;
   job: JobTemplate;
-  next_slot_ms: number | null;
-  next_due_ms: number | null;
-  buffered_slot_ms: number | null;
+  next_due_at_ms: number | null;
+  next_run_at_ms: number | null;
+  buffered_due_at_ms: number | null;
   runs: Array<RunView>;
   fired: number;
   skipped: number;
@@ -1840,7 +1840,7 @@ export type JobTemplate = {
   name: string | null;
   retry: Retry | null;
 };
-/** A job of a schedule that is in progress. `due_at_ms` is its slot, in milliseconds since 1970. `reserved_for_ms` is null unless the job is reserved. */
+/** A job of a schedule that is in progress. `due_at_ms` is its due time, in milliseconds since 1970. `reserved_for_ms` is null unless the job is reserved. */
 export type RunView = {
   /** id of the job */
   job: number;
@@ -1866,7 +1866,7 @@ export type SchedulePage = {
   schedules: Array<ScheduleSummary>;
   next?: string | null;
 };
-/** One schedule, with its settings and its `runs` that are in progress, oldest first. `state` is `running` while a worker has its job, and otherwise the state of that job. Without a job, it is `paused`; or `failed`, from the time when a job is given up or refused until the next slot; or `over` if there is no further slot. `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. The default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one. `fired`, `skipped` and `missed` count slots, and `failures` counts the failed attempts since the last success. `failing`: the schedule has a warning because of these, or because it is `failed`. */
+/** One schedule, with its settings and its `runs` that are in progress, oldest first. `state` is `running` while a worker has its job, and otherwise the state of that job. Without a job, it is `paused`; or `failed`, from the time when a job is given up or refused until the next due time; or `over` if there is no further due time. `next_due_at_ms` is the next due time, in milliseconds since 1970; null if there is none, or if it is not known yet. `next_run_at_ms` is that time plus the jitter. `buffered_due_at_ms` is the due time of a run that waits for the current run to end. The default `catchup_window_ms` of a cron expression is that of its next due time, or 0 without one. `fired`, `skipped` and `missed` count due times, and `failures` counts the failed attempts since the last success. `failing`: the schedule has a warning because of these, or because it is `failed`. */
 export type ScheduleSummary = {
   name: string;
   state: "delayed" | "failed" | "over" | "paused" | "ready" | "retrying" | "running" | "scheduled";
@@ -1882,9 +1882,9 @@ export type ScheduleSummary = {
   jitter_ms: number;
   paused: boolean;
   job: JobTemplate;
-  next_slot_ms: number | null;
-  next_due_ms: number | null;
-  buffered_slot_ms: number | null;
+  next_due_at_ms: number | null;
+  next_run_at_ms: number | null;
+  buffered_due_at_ms: number | null;
   runs: Array<RunView>;
   fired: number;
   skipped: number;
@@ -2170,15 +2170,15 @@ export type PrincipalView = {
   expires_ms: number | null;
   expires_soon: boolean;
 };
-/** The shares at one node; only the pool `memory-bytes` is the same at all nodes. `rate`: requests per second that the client may send to each node, or null. */
+/** The shares at one node; only the quota `memory-bytes` is the same at all nodes. `rate`: requests per second that the client may send to each node, or null. */
 export type UsageView = {
   node: string;
   rate: number | null;
   shares: Array<ShareView>;
 };
-/** How much of a pool a principal uses. `limit` changes with the use of the others. For clients without a valid token, `principal` is empty, and `address` is set. */
+/** How much of a quota a principal uses. `limit` changes with the use of the others. For clients without a valid token, `principal` is empty, and `address` is set. */
 export type ShareView = {
-  pool: string;
+  quota: string;
   principal: string;
   address: string | null;
   used: number;
@@ -4622,7 +4622,7 @@ export interface Operations {
   getUsage: {
     call: "GET /v1/usage";
     request: {
-      /** the 20 largest users of each pool instead of your own shares; needs "read cluster" */
+      /** the 20 largest users of each quota instead of your own shares; needs "read cluster" */
       all?: boolean;
       /** linearizable: reflects every acknowledged write; stale: the state of this node */
       consistency?: "linearizable" | "stale";
