@@ -174,7 +174,7 @@ class Requests:
         self._new: list[int] = []
         self._renewals = Renewals(self._accept)
         self._is_checking_loss = False
-        # Wait requests of disconnected clients whose outcome is not certain yet.
+        # Waiting requests of disconnected clients whose outcome is not certain yet.
         self._abandoned: dict[int, PendingRequest] = {}
         # Outcomes of closes and deletions whose clean-up is still pending.
         self._closing: dict[int, Outcome] = {}

@@ -50,7 +50,7 @@ class Schedule:
         after_ms: the next due time is after this wall time.
         seen_ms: wall time at which the next due time was requested or set.
         ran_ms: the last due time that was not missed.
-        due time: None while it is requested, while paused, and after the last one.
+        due_time: None while it is requested, while paused, and after the last one.
         is_over: there are no more due times.
         buffered_ms: the due time of a run that waits for the current run to end.
         fired, skipped, missed: numbers of due times with this result; a manual run counts too.
