@@ -220,9 +220,9 @@ nav:
           - coterie worker: reference/cli/worker.md
           - coterie whoami: reference/cli/whoami.md
           - coterie usage: reference/cli/usage.md
-      - reference/http.md
+      - HTTP API: reference/http.md
       - Operations:
-          - reference/settings.md
+          - Settings: reference/settings.md
           - reference/warnings.md
           - reference/metrics.md
           - reference/nodes.md
