@@ -745,6 +745,23 @@ def test_late_prevote_answers_start_no_election_against_a_leader_that_is_back(ma
     assert [p for p in group.sent[mark:] if isinstance(p.message, VoteRequest)] == []
 
 
+def test_a_candidate_that_wins_late_forgets_its_next_prevote(make: Make) -> None:
+    """Otherwise, that old answer would count towards an election after it has stepped down."""
+    group = make(5)
+    votes = group.hold(carries(VoteResponse))
+    group.until(lambda: len(votes.caught) == 4)
+    name = votes.caught[0].target
+    engine, (friend, *others) = group.engine(name), sorted(set(group.names) - {name})
+    for other in others:
+        group.hold(carries(PreVoteResponse, source=other))
+    for other in (friend, *others):
+        group.hold(carries(PreVoteResponse, target=other))
+    group.until(lambda: engine._prevote.granted == {friend})
+    votes.release()
+    group.until(lambda: engine.is_leader)
+    assert engine._prevote.granted == set()
+
+
 def test_a_leader_cut_off_steps_down_within_a_second_and_serves_no_read_meanwhile(
     make: Make,
 ) -> None:

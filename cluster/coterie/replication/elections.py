@@ -291,6 +291,8 @@ class Elections(CatchUp):
         if before == LEADER:
             self._step_down()
         elif state == LEADER:
+            # The votes can arrive after this candidate has timed out, and has begun another pre-vote.
+            self._prevote.reset()
             self._deposed_at = None
             self._leading = LeaderState()
 
