@@ -160,13 +160,28 @@ func (c Code) Error() string { return string(c) }
 type Payload json.RawMessage
 
 // Decode stores the payload in v, like [json.Unmarshal]. A *[]byte gets the result of
-// [Payload.Bytes].
+// [Payload.Bytes]. For any other v, a payload that was put as bytes must contain JSON, as those from
+// clients of beanstalkd often do.
 func (p Payload) Decode(v any) error {
 	if bytes, ok := v.(*[]byte); ok {
 		*bytes = p.Bytes()
 		return nil
 	}
+	if content, ok := p.wrappedBytes(); ok {
+		// A struct would ignore the member of the wrapper, and stay empty without an error.
+		return json.Unmarshal(content, v)
+	}
 	return json.Unmarshal(p, v)
+}
+
+// wrappedBytes returns the content of a payload that was put as bytes, which has the form {"base64": …}.
+func (p Payload) wrappedBytes() ([]byte, bool) {
+	if !bytes.Contains(p, []byte(`"base64"`)) {
+		return nil, false
+	}
+	var object map[string][]byte
+	ok := json.Unmarshal(p, &object) == nil && len(object) == 1 && object["base64"] != nil
+	return object["base64"], ok
 }
 
 // Bytes returns the content of a payload that was put as text or bytes, and the JSON of any other.
@@ -179,9 +194,8 @@ func (p Payload) Bytes() []byte {
 	if json.Unmarshal(p, &text) == nil {
 		return []byte(text)
 	}
-	var object map[string][]byte
-	if json.Unmarshal(p, &object) == nil && len(object) == 1 && object["base64"] != nil {
-		return object["base64"]
+	if content, ok := p.wrappedBytes(); ok {
+		return content
 	}
 	return p
 }

@@ -45,6 +45,16 @@ func TestRequests(t *testing.T) {
 	}
 }
 
+func TestBytesAreDecodedAsTheJSONThatTheyContain(t *testing.T) {
+	var got struct{ ID int }
+	if err := Payload(`{"base64":"eyJpZCI6IDg4fQ=="}`).Decode(&got); err != nil || got.ID != 88 {
+		t.Errorf("got %v, %v; want the id 88", got, err)
+	}
+	if err := Payload(`{"base64":"AP8="}`).Decode(&got); err == nil {
+		t.Error("bytes that are not JSON were decoded without an error")
+	}
+}
+
 func TestPayloadBytes(t *testing.T) {
 	for payload, want := range map[string]string{
 		`"text"`: "text", `{"base64":"/w=="}`: "\xff", `{"base64":""}`: "", `null`: "", `{"a":"/w=="}`: `{"a":"/w=="}`, `7`: "7",
