@@ -385,7 +385,13 @@ def test_a_job_of_another_version_waits_and_is_reported(
     assert delays_s == [2, 4, 8, 16, 32, 64, 128, 256, 300, 300]
     assert (tube.job(put.job).state, tube.job(put.job).failures) == ("ready", 0)
     levels = [each.levelno for each in caplog.records if text in each.getMessage()]
-    assert levels == [logging.WARNING] * 8 + [logging.ERROR] * 2
+    assert levels == [logging.WARNING] * 10
+
+    # No deployment takes this long. From now on, operators see the job and its error.
+    burst(old)
+    job = tube.job(put.job)
+    assert (job.state, job.failures) == ("failed", 1)
+    assert text in job.last_error.message
 
 
 def test_a_newer_worker_runs_the_jobs_that_have_waited(

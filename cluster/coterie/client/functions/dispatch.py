@@ -1,13 +1,13 @@
 """The worker of an app: an ordinary one, which selects the function for each job by its name.
 
 During a deployment, an old worker gets jobs of the new version. It releases them with a delay. That is not a
-failure, so such a job is never given up, and has all its attempts when a newer worker gets it.
+failure, so such a job has all its attempts when a newer worker gets it. But if none has taken it after ten delays,
+the job is probably wrong. Its attempts then fail, because the cluster warns only about failures.
 """
 
 from __future__ import annotations
 
 import inspect
-import logging
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
@@ -28,6 +28,8 @@ from coterie.client.workers.worker import use_handlers
 # The delay doubles, so that unknown jobs soon leave the workers and the rate of their tube to the others.
 UNKNOWN_DELAY_MS = 2_000
 UNKNOWN_DELAY_MS_MAX = 300_000
+# These delays last 18.5 minutes together, which is longer than most deployments take.
+UNKNOWN_DELAYS = 10
 # A backlog of unknown jobs must not flood the log. So within this time, it has each name once, and only some names.
 REPORT_EVERY_MS = 60_000
 REPORTED_NAMES_MAX = 20
@@ -75,18 +77,17 @@ class _Dispatcher:
         return None if found is None else found.limit_ms
 
     def handler_of(self, job: AsyncJob) -> Handler[AsyncJob] | None:
-        """Return a handler that calls the function of a job; None if this version cannot run the job."""
+        """Return a handler that calls the function of a job; None if the job should wait for another version."""
         if (found := self._definitions.get(job.name)) is None:
             problem = (
                 "it has no name" if job.name == str(job.id) else f'unknown function "{job.name}"'
             )
-            self._report(job, f"{problem}; expected one whose module this worker has imported")
-            return None
+            text = f"{problem}; expected one whose module this worker has imported"
+            return self._handler_of_unknown(job, LookupError(text))
         try:
             function, arguments = found.function, found.arguments.decode(job.raw_body)
         except Exception as error:  # noqa: BLE001 - the classes of the arguments may raise anything
-            self._report(job, error)
-            return None
+            return self._handler_of_unknown(job, error)
 
         async def call_coroutine(job: AsyncJob) -> object:
             CURRENT_JOB.set(job)
@@ -108,16 +109,24 @@ class _Dispatcher:
         handler.__qualname__ = found.path
         return handler
 
-    def _report(self, job: AsyncJob, problem: object) -> None:
+    def _handler_of_unknown(self, job: AsyncJob, problem: Exception) -> Handler[AsyncJob] | None:
+        """Return None while a job that this version cannot run may wait, and afterwards a handler that fails."""
+        if _releases(job) < UNKNOWN_DELAYS:
+            self._report(job, problem)
+            return None
+
+        async def fail(_: AsyncJob) -> None:
+            raise problem
+
+        return fail
+
+    def _report(self, job: AsyncJob, problem: Exception) -> None:
         if (now_ms := self._client.clock()) - self._reported_since_ms >= REPORT_EVERY_MS:
             self._reported, self._reported_since_ms = set(), now_ms
         if job.name not in self._reported and len(self._reported) < REPORTED_NAMES_MAX:
             self._reported.add(job.name)
-            delay_ms = _delay_ms(job)
-            # At the longest delay, the job has waited for longer than most deployments take.
-            level = logging.ERROR if delay_ms == UNKNOWN_DELAY_MS_MAX else logging.WARNING
             text = "%s waits for a worker of another version, and is tried again in %s: %s"
-            LOG.log(level, text, job, roughly(delay_ms), problem)
+            LOG.warning(text, job, roughly(_delay_ms(job)), problem)
 
 
 def _result_for(job: AsyncJob, result: object) -> object:
@@ -133,5 +142,9 @@ def _postpone(job: Job) -> None:
 
 
 def _delay_ms(job: Job | AsyncJob) -> int:
-    releases = min(job.attempt - job.failures - 1, 20)
-    return min(UNKNOWN_DELAY_MS << releases, UNKNOWN_DELAY_MS_MAX)
+    return min(UNKNOWN_DELAY_MS << _releases(job), UNKNOWN_DELAY_MS_MAX)
+
+
+def _releases(job: Job | AsyncJob) -> int:
+    """Return how many earlier attempts of a job did not count as failures."""
+    return job.attempt - job.failures - 1
