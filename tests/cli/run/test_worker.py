@@ -12,6 +12,8 @@ from tests.cli.machine import Shell
 from tests.cli.running import coterie, finish, line_of, rest_of
 
 APP = """
+import asyncio
+
 import coterie
 
 app = coterie.App("shop")
@@ -22,6 +24,9 @@ def divide(by: int = 1) -> None:
 
 @app.job(tube="night", cron="@yearly")
 async def clean_up() -> None: ...
+
+async def hang(job) -> None:
+    await asyncio.Event().wait()
 
 runner = coterie.Client().runner("imports")
 """
@@ -55,6 +60,16 @@ async def test_a_worker_exits_by_itself(shell: Shell, option: str, output: str, 
         assert [each.name for each in client.schedules()] == ["shop.schedules/clean_up"]
 
 
+@pytest.mark.usefixtures("module")
+async def test_a_handler_can_have_a_time_limit(shell: Shell) -> None:
+    put(shell, 1)
+    options = ("--tube", "shop", "--burst", "--max-run-time", "1ms", "--endpoints", shell.endpoint)
+    code, _, errors = await finish("worker", "shop:hang", *options)
+    assert code == 0, errors
+    with Client(shell.endpoint) as client:
+        assert [each.error for each in client.tube("shop").failures()] == ["TimeoutError"]
+
+
 async def test_a_deployment_sets_the_schedules(shell: Shell, module: Path) -> None:
     async def apply(*options: str) -> str:
         words = "schedules", "apply", "shop:app", "--endpoints", shell.endpoint
@@ -76,6 +91,7 @@ async def test_a_deployment_sets_the_schedules(shell: Shell, module: Path) -> No
         ("worker shop:divide --tube shop", "expected a coterie.App"),
         ("worker shop:runner --burst", "a runner has tasks"),
         ("worker shop:runner --concurrency 2", "has its own settings"),
+        ("worker shop:app --max-run-time 1s", "@app.job(max_run_time="),
         ("schedules apply shop:divide", "expected a coterie.App"),
     ],
 )

@@ -46,6 +46,12 @@ Exit codes: see coterie --help
     type=click.IntRange(1, 1_000),
     help="Number of jobs at the same time.  [default: 1]",
 )
+@click.option(
+    "--max-run-time",
+    "max_run_ms",
+    type=Duration(1),
+    help="For a function with --tube: interrupt a handler that takes longer; this counts as a failure.  [no limit]",
+)
 @click.option("--max-jobs", type=click.IntRange(1), help="Exit after this number of attempts.")
 @click.option("--burst", is_flag=True, help="Exit when no job is ready or in progress.")
 @click.option(
@@ -59,6 +65,7 @@ def command(
     target: str,
     tubes: tuple[str, ...],
     concurrency: int | None,
+    max_run_ms: int | None,
     max_jobs: int | None,
     burst: bool,
     reload: bool,
@@ -81,14 +88,16 @@ def command(
         return
     found = imported(target, endpoints)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    service = _service_for(target, found, tubes, concurrency)
+    service = _service_for(target, found, tubes, concurrency, max_run_ms)
     if max_jobs or burst:
         _limit(service, max_jobs, burst)
     with exits.on_error("coterie worker"):
         _run(service, grace_ms)
 
 
-def _service_for(target: str, found: Any, tubes: tuple[str, ...], concurrency: int | None) -> Any:
+def _service_for(
+    target: str, found: Any, tubes: tuple[str, ...], concurrency: int | None, max_run_ms: int | None
+) -> Any:
     """Return the worker or the runner for the attribute of a module."""
     from coterie.client.aio import AsyncClient
     from coterie.client.functions.app import App, JobFunction
@@ -97,17 +106,24 @@ def _service_for(target: str, found: Any, tubes: tuple[str, ...], concurrency: i
     from coterie.client.workers.worker import AsyncWorker
 
     if isinstance(found, App):
+        if max_run_ms:
+            raise click.UsageError(
+                'each function of an app has its own time limit; write @app.job(max_run_time="10m")'
+            )
         with _as_usage_error():
             return found.worker(*tubes, concurrency=concurrency or 1)
     if isinstance(found, Worker | Runner | AsyncWorker | AsyncRunner):
-        if tubes or concurrency:
+        if tubes or concurrency or max_run_ms:
             raise click.UsageError(
-                f"{target} has its own settings; remove --tube and --concurrency"
+                f"{target} has its own settings; remove --tube, --concurrency and --max-run-time"
             )
         return found
     if tubes and callable(found) and not isinstance(found, JobFunction):
         client = AsyncClient() if inspect.iscoroutinefunction(found) else Client()
-        return client.worker(*tubes, handle=found, concurrency=concurrency or 1)
+        limit_s = max_run_ms / 1_000 if max_run_ms else None
+        return client.worker(
+            *tubes, handle=found, concurrency=concurrency or 1, max_run_time=limit_s
+        )
     raise click.UsageError(
         f"{target} is a {type(found).__name__}; expected a coterie.App, a worker, a runner, or "
         "a function together with --tube"
