@@ -309,7 +309,7 @@ $$ LANGUAGE plpgsql;
 CREATE OR REPLACE TRIGGER coterie_fence BEFORE UPDATE ON {table}
     FOR EACH ROW EXECUTE FUNCTION coterie_refuse_stale()"""
 """For a table with a column `fence BIGINT NOT NULL DEFAULT 0` that every update sets to the token:
-the database itself rejects outdated writes, even if the application does not check. Replace
+the database itself rejects outdated writes. It cannot check an update that leaves `fence` out. Replace
 `{table}`."""
 
 SQL_GUARD_SQLITE = """\

@@ -899,7 +899,7 @@ class JobNotFound(NotFound, frozen=True, tag=93):
     def detail(self) -> str:
         if self.tube is not None:
             return f'tube "{self.tube}" has no job {self.job}; check the tube, and that this is an id and not a key'
-        return f"there is no job {self.job}; it may have been deleted or cancelled"
+        return f"there is no job {self.job}; it may be done or cancelled; to read a job after its end, put it with keep"
 
 
 class TubesKept(Outcome, frozen=True, tag=94):

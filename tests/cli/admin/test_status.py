@@ -390,3 +390,8 @@ def test_warnings_come_from_the_leader_or_else_from_a_follower(tmp_path: Path) -
             [group], unchecked = status.request_warnings(states, {}, 60_000)
             assert (group.reason, unchecked) == ("jobs_failed", [])
         assert status.request_warnings(states, {}, 60_000) == ([], [])
+
+
+def test_a_missing_check_is_marked_like_a_warning() -> None:
+    """The crontab of the manual mails only the lines that begin with `!`."""
+    assert list(status._warning_lines([], ["tubes"])) == ["! not checked: tubes"]

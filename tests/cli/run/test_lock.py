@@ -120,7 +120,7 @@ class TestWaiting:
             code, out, err = await finish("lock", "a", "--wait", "0", *words, "--", "echo", "ran")
         assert (code, out) == (75, "")
         assert f'lock "a" is held by session {id_of(session)} (web-2) for ' in err
-        assert "(deploy 812); 0 in its queue" in err
+        assert "(deploy 812); 0 waiting" in err
 
     async def test_other_clients_see_the_note(self) -> None:
         """With the other fields of the holder."""
@@ -348,7 +348,7 @@ class TestSemaphoreAndClaim:
                 code, out, err = await finish(*words, environ=environ)
                 assert (code, out) == (75, "")
                 assert "has 1 of 3 units free" in err
-                assert "(report 7); 0 in its queue" in err
+                assert "(report 7); 0 waiting" in err
                 assert "(coterie semaphore s@" in err
                 assert process.stdin is not None
                 process.stdin.close()

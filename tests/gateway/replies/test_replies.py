@@ -37,8 +37,8 @@ def test_refusals_are_definite() -> None:
         "type": "urn:coterie:problem:lock_held",
         "title": "The lock is held",
         "status": 409,
-        "detail": 'lock "orders" is held by session 1-a for 5ms under token 7 (deploy 812); 2 in '
-        "its queue, your position is 3; ask with a longer wait or later",
+        "detail": 'lock "orders" is held by session 1-a for 5ms under token 7 (deploy 812); 2 '
+        "waiting, and you would be number 3; ask with a longer wait or later",
         "code": "lock_held",
         "retryable": True,
         "definite": True,

@@ -54,7 +54,7 @@ KEEP_ONE_CLUSTER = (
 )
 FINISH_UPGRADE = "if the new version works well, run: coterie upgrade finish"
 _DENIED = "access denied"
-_SIGN_IN = 'set COTERIE_ACCESS_TOKEN to a token with the right "read cluster"'
+_SIGN_IN = 'set COTERIE_ACCESS_TOKEN to a token with the role "reader"'
 
 EPILOG = """
 \b
@@ -372,7 +372,8 @@ def _warning_lines(warnings: Iterable[WarningGroup], unchecked: Iterable[str]) -
     for group in warnings:
         for text, advice in warning_texts(group):
             yield f"! {text}\n  → {advice}" if advice else f"! {text}"
-    yield from (f"not checked: {what}" for what in unchecked)
+    # A script that looks for warnings must not take a missing check for good news.
+    yield from (f"! not checked: {what}" for what in unchecked)
 
 
 def _summary(best: ClusterView) -> list[str]:

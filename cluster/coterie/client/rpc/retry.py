@@ -59,8 +59,8 @@ CLUSTER = "Coterie-Cluster"
 _STALE = "Coterie-Stale-Ms"
 DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
 UNREACHABLE_HINT = (
-    "check that the cluster runs and that these are its endpoints (COTERIE_ENDPOINTS), or start one "
-    "on this machine with: coterie dev"
+    "check that the cluster runs and that these are its endpoints (COTERIE_ENDPOINTS; with TLS, also set "
+    "COTERIE_CA), or start one on this machine with: coterie dev"
 )
 # Maximum size of a response. Nodes send a few megabytes at most.
 RESPONSE_BYTES_MAX = 64 << 20
@@ -656,6 +656,11 @@ def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> C
     """
     if problem is None:
         detail = f"{endpoint} responded with {status} and no problem document"
+        if status == 400 and endpoint.startswith("http://"):
+            # This is how a node with TLS responds to plain HTTP.
+            detail += (
+                "; if the cluster uses TLS, set COTERIE_CA to the certificate of its authority"
+            )
         if status >= 500 or status == 408:
             return Indefinite(detail, code=f"http_{status}")
         return Definite(detail, code=f"http_{status}")
