@@ -114,6 +114,8 @@ def test_an_unknown_command_is_refused(shell: Shell) -> None:
     shell.run("jobs", "put", "mail", "one")
     code, _, err = run(*work(shell, "--", "/nowhere/to/be/found"))
     assert (code, err) == (2, "coterie jobs work: /nowhere/to/be/found: command not found\n")
+    code, _, err = run(*work(shell, "--", __file__))
+    assert (code, ".py: not executable" in err) == (2, True)
     assert counts(shell) == ["1", "0", "0", "0"]
 
 

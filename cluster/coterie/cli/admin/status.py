@@ -322,7 +322,8 @@ def request_states(
             states[url] = result
             continue
         why = result.detail.removeprefix(f"{url}: ")
-        if result.code.startswith("http_"):
+        # A node with TLS responds to plain HTTP with 400, and that error has its own hint.
+        if result.code.startswith("http_") and result.code != "http_400":
             why = f"unexpected status {result.code[5:]}: this address is not that of a node"
         elif _is_denied(result):
             why = f"{_DENIED}: {why}"

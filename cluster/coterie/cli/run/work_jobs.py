@@ -199,7 +199,11 @@ def work(
             "a command counts as blocked"
         )
     if shutil.which(command[0]) is None:
-        exit_with(exits.USAGE, f"{name}: {command[0]}: command not found")
+        exists = shutil.which(command[0], os.F_OK) is not None
+        problem = (
+            "not executable; use chmod +x, or start it with sh" if exists else "command not found"
+        )
+        exit_with(exits.USAGE, f"{name}: {command[0]}: {problem}")
     if sys.stderr is None:
         # Otherwise, the next file or socket would get the number 2, and all output for standard error.
         os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
