@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import psycopg
 import pytest
 
 from coterie import fencing
@@ -23,14 +24,13 @@ def test_a_write_is_committed_unless_its_token_is_old(
     stock: dict[str, Any] = {}
     exec(source, stock)
     address = f"host={postgres} user=postgres"
-    with stock["connect"](address) as database, stock["connect"](address) as other:
+    with psycopg.connect(address, autocommit=True) as other:
+        other.execute(fencing.SQL_TABLE)
         other.execute("CREATE TABLE stock AS SELECT 10 AS amount")
-        # In the default mode of psycopg, this query would keep the next write from being committed.
-        database.execute("SELECT amount FROM stock")
-        stock["take"](coterie.client(), database, 3)
+        stock["take"](coterie.client(), address, 3)
         assert other.execute("SELECT amount FROM stock").fetchall() == [(7,)]
 
         fencing.admit_sql(other.cursor(), "stock", 1_000_000, paramstyle="format")
-        stock["take"](coterie.client(), database, 5)
+        stock["take"](coterie.client(), address, 5)
         assert other.execute("SELECT amount FROM stock").fetchall() == [(7,)]
     assert "the lock was lost" in capsys.readouterr().out
