@@ -163,6 +163,18 @@ def test_blocks_are_executed_or_listed(page: str) -> None:
     assert len(left_out) == NOT_RUN.get(page, 0)
 
 
+@pytest.mark.parametrize("page", [page for page in pages() if not ELSEWHERE.fullmatch(page)])
+def test_each_output_follows_a_program_that_is_run(page: str) -> None:
+    """No test would compare any other output."""
+    blocks = blocks_of(page, text_of(page))
+    for before, block in zip([None, *blocks], blocks, strict=False):
+        if block.is_output:
+            assert before is not None, f"{page}:{block.line}: this output has no program"
+            is_python = before.language == "python" and before.is_run and not before.title
+            # The tests of the clients run the programs in Go and TypeScript.
+            assert is_python or before.language in {"go", "typescript"}, f"{page}:{block.line}"
+
+
 def test_programs_on_pages_are_formatted(tmp_path: Path) -> None:
     for page in pages():
         for block in blocks_of(page, text_of(page)):
