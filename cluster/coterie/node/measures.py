@@ -59,7 +59,7 @@ class RecentTotals:
 
 
 def _cpu_percent(before: Totals, now: Totals) -> tuple[int, int]:
-    """Return for what percentage of the time the node has used a processor, and for what it has waited for one."""
+    """Return two percentages of the period: the CPU time of the node, and its waits for a processor."""
     period_s = max(now.at - before.at, _CPU_S)
     used = int(100 * (now.cpu_seconds - before.cpu_seconds) / period_s)
     # Several threads can wait at once, and one that ends takes its time out of the sum.

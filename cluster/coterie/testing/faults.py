@@ -79,8 +79,8 @@ class Faults:
         call = f"{route.method} {route.path}"
         if isinstance(route, Write):
             self._calls[call] = True
-            command, issue = self._failing(call, route.command), self._losing(call, route.sign_pass)
-            return replace(route, command=command, sign_pass=issue)
+            command = self._failing(call, route.command)
+            return replace(route, command=command, sign_pass=self._losing(call, route.sign_pass))
         if isinstance(route, Read):
             self._calls[call] = False
             return replace(route, view=self._failing(call, route.view))

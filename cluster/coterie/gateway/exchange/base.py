@@ -95,7 +95,7 @@ class Exchange(msgspec.Struct, eq=False):
     is_abandoned: bool = False
     # Its rights must be checked: access control is on, and the route is not open.
     _is_guarded: bool = False
-    # What it has taken from quotas, and gives back at its end: a place in a lane, and (owner, bytes).
+    # It returns these to their quotas at its end: a place in a lane, and (owner, bytes).
     _lane: FairQuota | None = None
     _bytes: tuple[str, int] | None = None
     _task: asyncio.Task[None] | None = None
