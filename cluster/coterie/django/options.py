@@ -21,6 +21,7 @@ from coterie.api.schedules import OverlapRule
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import ms_of
 from coterie.api.schema.fields import is_printable_name
+from coterie.client.functions import unknown_jobs
 from coterie.client.functions.declarations import schedule_prefix
 from coterie.django.compat import tasks
 from coterie.django.discovery import find_tasks
@@ -141,7 +142,7 @@ class Options(TaskOptions, frozen=True):
     token: Any = None
     prefix: str = ""
     modules: tuple[str, ...] = ()
-    unknown_task_timeout: Any = "15m"
+    unknown_task_timeout: Any = unknown_jobs.TIMEOUT
     enqueue_on_commit: bool = True
     cluster_in_tests: bool = False
     per_queue: dict[str, Any] = {}

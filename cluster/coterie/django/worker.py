@@ -16,6 +16,7 @@ from django.db import close_old_connections
 from django.utils import timezone
 
 from coterie.api.schema.durations import Length, ms_of
+from coterie.client.functions import unknown_jobs
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
@@ -32,9 +33,6 @@ from coterie.django.compat import Status, base, normalize_json, signals, tasks
 from coterie.django.interruptions import call_task
 from coterie.django.options import Config, suggestion
 from coterie.errors import CoterieError
-
-# It doubles, so that unknown tasks soon leave the rate and the workers to the others.
-UNKNOWN_TASK_DELAY_MS = 2_000
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -144,22 +142,14 @@ class TaskWorker:
 
     def _postpone(self, job: Job, error: Exception) -> None:
         """Leave a job to the workers of another version, unless it has waited too long for them."""
-        # Not the age of the job, which includes its time in a backlog.
         timeout_ms = ms_of(self._config.options.unknown_task_timeout)
-        most = (-(-timeout_ms // UNKNOWN_TASK_DELAY_MS)).bit_length()
-        delays = job.attempt - job.failures - 1
-        if delays:
-            # Each retry by an operator allows the whole time again.
-            view = self._client.tube(job.tube).job(job.id)
-            delays = max(0, job.attempt - view.failures - 1 - view.manual_retries * most)
-        if delays >= most:
+        delay_ms = unknown_jobs.next_delay_ms(self._client, job, timeout_ms)
+        if delay_ms is None:
             _give_up(job, error)
             return
-        if not delays:
+        if delay_ms <= unknown_jobs.FIRST_DELAY_MS:
             LOG.warning("%s waits for a worker of another version: %s", job, error)
-        delay_ms = UNKNOWN_TASK_DELAY_MS << delays
-        waited_ms = delay_ms - UNKNOWN_TASK_DELAY_MS
-        job.release(delay=min(delay_ms, timeout_ms - waited_ms) / 1_000)
+        job.release(delay=delay_ms / 1_000)
 
     def _attempt(self, job: Job, result: Any) -> object:
         task, hold = result.task, hold_of(inner_of(job))

@@ -28,9 +28,23 @@ from tests.polling import DEADLINE_S, until
 
 pytestmark = pytest.mark.usefixtures("coterie")
 
+# Those of a job whose function a worker does not know; 20 minutes together.
+DELAYS_S = [2, 4, 8, 16, 32, 64, 128, 256, 300, 300, 90]
+
 
 def burst(app: App, *tubes: str, concurrency: int = 1) -> None:
     app.worker(*tubes, concurrency=concurrency, burst=True).run()
+
+
+def delays_s_of(coterie: VirtualCluster, app: App, job: int) -> list[int]:
+    """Let a worker release a job as often as `DELAYS_S` expects, and return the delays."""
+    tube, delays_s = coterie.client().tube("shop"), []
+    for _ in DELAYS_S:
+        burst(app)
+        assert tube.job(job).state == "delayed"
+        delays_s.append(tube.job(job).time_left_ms // 1_000)
+        coterie.advance(delays_s[-1])
+    return delays_s
 
 
 def nothing() -> None: ...
@@ -377,21 +391,27 @@ def test_a_job_of_another_version_waits_and_is_reported(
     def ship(order: int, refunds: tuple[Refund, ...] = ()) -> None: ...
 
     put = tube.put(body, name=name, max_failures=1)
-    delays_s = []
-    for _ in range(10):
-        burst(old)
-        delays_s.append(tube.job(put.job).time_left_ms // 1_000)
-        coterie.advance(delays_s[-1])
-    assert delays_s == [2, 4, 8, 16, 32, 64, 128, 256, 300, 300]
+    assert delays_s_of(coterie, old, put.job) == DELAYS_S
     assert (tube.job(put.job).state, tube.job(put.job).failures) == ("ready", 0)
     levels = [each.levelno for each in caplog.records if text in each.getMessage()]
-    assert levels == [logging.WARNING] * 10
+    assert levels == [logging.WARNING] * len(DELAYS_S)
 
     # No deployment takes this long. From now on, operators see the job and its error.
     burst(old)
     job = tube.job(put.job)
     assert (job.state, job.failures) == ("failed", 1)
     assert text in job.last_error.message
+
+
+def test_a_retry_lets_a_job_wait_for_the_whole_deployment_again(coterie: VirtualCluster) -> None:
+    old, tube = App("shop"), coterie.client().tube("shop")
+    old.job(nothing)
+    job = tube.put({}, name="refund", max_failures=1).job
+    for _ in range(3):
+        assert delays_s_of(coterie, old, job) == DELAYS_S
+        burst(old)
+        assert tube.job(job).state == "failed"
+        tube.retry()
 
 
 def test_a_newer_worker_runs_the_jobs_that_have_waited(

@@ -1,8 +1,6 @@
 """The worker of an app: an ordinary one, which selects the function for each job by its name.
 
-During a deployment, an old worker gets jobs of the new version. It releases them with a delay. That is not a
-failure, so such a job has all its attempts when a newer worker gets it. But if none has taken it after ten delays,
-the job is probably wrong. Its attempts then fail, because the cluster warns only about failures.
+A job that does not fit this version waits for a worker of another one; see `unknown_jobs.py`.
 """
 
 from __future__ import annotations
@@ -11,8 +9,10 @@ import inspect
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
+from threading import Lock
 
-from coterie.api.schema.durations import roughly
+from coterie.api.schema.durations import ms_of, roughly
+from coterie.client.functions import unknown_jobs
 from coterie.client.functions.arguments import json_of
 from coterie.client.functions.definitions import Definition
 from coterie.client.jobs import AsyncJob
@@ -25,11 +25,6 @@ from coterie.client.workers.calls import Handler
 from coterie.client.workers.interruptions import exit_on_interrupt
 from coterie.client.workers.worker import use_handlers
 
-# The delay doubles, so that unknown jobs soon leave the workers and the rate of their tube to the others.
-UNKNOWN_DELAY_MS = 2_000
-UNKNOWN_DELAY_MS_MAX = 300_000
-# These delays last 18.5 minutes together, which is longer than most deployments take.
-UNKNOWN_DELAYS = 10
 # A backlog of unknown jobs must not flood the log. So within this time, it has each name once, and only some names.
 REPORT_EVERY_MS = 60_000
 REPORTED_NAMES_MAX = 20
@@ -60,7 +55,9 @@ def worker_for(
         ", ".join(sorted(definitions)),
     )
     dispatcher = _Dispatcher(client, definitions)
-    worker = client.worker(*(tubes or known), handle=_postpone, concurrency=concurrency)
+    worker = client.worker(
+        *(tubes or known), handle=dispatcher.handle_unknown, concurrency=concurrency
+    )
     use_handlers(inner_of(worker), dispatcher.handler_of)
     use_time_limits(inner_of(worker), dispatcher.limit_ms_of)
     return worker
@@ -69,6 +66,7 @@ def worker_for(
 class _Dispatcher:
     def __init__(self, client: Client, definitions: Mapping[str, Definition]):
         self._client, self._definitions = client, definitions
+        self._reporting = Lock()
         self._reported: set[str] = set()
         self._reported_since_ms = 0
 
@@ -77,17 +75,14 @@ class _Dispatcher:
         return None if found is None else found.limit_ms
 
     def handler_of(self, job: AsyncJob) -> Handler[AsyncJob] | None:
-        """Return a handler that calls the function of a job; None if the job should wait for another version."""
+        """Return a handler that calls the function of a job, or None if the function is unknown."""
         if (found := self._definitions.get(job.name)) is None:
-            problem = (
-                "it has no name" if job.name == str(job.id) else f'unknown function "{job.name}"'
-            )
-            text = f"{problem}; expected one whose module this worker has imported"
-            return self._handler_of_unknown(job, LookupError(text))
+            return None
         try:
             function, arguments = found.function, found.arguments.decode(job.raw_body)
         except Exception as error:  # noqa: BLE001 - the classes of the arguments may raise anything
-            return self._handler_of_unknown(job, error)
+            problem = error
+            return lambda job: self._postpone(handle_for(Job, job, self._client), problem)
 
         async def call_coroutine(job: AsyncJob) -> object:
             CURRENT_JOB.set(job)
@@ -109,24 +104,30 @@ class _Dispatcher:
         handler.__qualname__ = found.path
         return handler
 
-    def _handler_of_unknown(self, job: AsyncJob, problem: Exception) -> Handler[AsyncJob] | None:
-        """Return None while a job that this version cannot run may wait, and afterwards a handler that fails."""
-        if _releases(job) < UNKNOWN_DELAYS:
-            self._report(job, problem)
-            return None
+    def handle_unknown(self, job: Job) -> None:
+        """Postpone a job whose function is unknown."""
+        problem = "it has no name" if job.name == str(job.id) else f'unknown function "{job.name}"'
+        text = f"{problem}; expected one whose module this worker has imported"
+        self._postpone(job, LookupError(text))
 
-        async def fail(_: AsyncJob) -> None:
+    def _postpone(self, job: Job, problem: Exception) -> None:
+        """Release a job with a delay, or raise its problem if it has waited long enough."""
+        delay_ms = unknown_jobs.next_delay_ms(self._client, job, ms_of(unknown_jobs.TIMEOUT))
+        if delay_ms is None:
             raise problem
-
-        return fail
-
-    def _report(self, job: AsyncJob, problem: Exception) -> None:
-        if (now_ms := self._client.clock()) - self._reported_since_ms >= REPORT_EVERY_MS:
-            self._reported, self._reported_since_ms = set(), now_ms
-        if job.name not in self._reported and len(self._reported) < REPORTED_NAMES_MAX:
-            self._reported.add(job.name)
+        if self._should_report(job.name):
             text = "%s waits for a worker of another version, and is tried again in %s: %s"
-            LOG.warning(text, job, roughly(_delay_ms(job)), problem)
+            LOG.warning(text, job, roughly(delay_ms), problem)
+        job.release(delay=delay_ms / 1_000)
+
+    def _should_report(self, name: str) -> bool:
+        with self._reporting:
+            if (now_ms := self._client.clock()) - self._reported_since_ms >= REPORT_EVERY_MS:
+                self._reported, self._reported_since_ms = set(), now_ms
+            if name in self._reported or len(self._reported) >= REPORTED_NAMES_MAX:
+                return False
+            self._reported.add(name)
+            return True
 
 
 def _result_for(job: AsyncJob, result: object) -> object:
@@ -135,16 +136,3 @@ def _result_for(job: AsyncJob, result: object) -> object:
         with suppress(TypeError, ValueError):
             return json_of(result)
     return result
-
-
-def _postpone(job: Job) -> None:
-    job.release(delay=_delay_ms(job) / 1_000)
-
-
-def _delay_ms(job: Job | AsyncJob) -> int:
-    return min(UNKNOWN_DELAY_MS << _releases(job), UNKNOWN_DELAY_MS_MAX)
-
-
-def _releases(job: Job | AsyncJob) -> int:
-    """Return how many earlier attempts of a job did not count as failures."""
-    return job.attempt - job.failures - 1
