@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shlex
+import signal
 import socket
 import stat
 from pathlib import Path
@@ -165,3 +166,14 @@ async def test_a_start_without_a_leader_is_reported(
     finally:
         await cluster.kill()
     assert capsys.readouterr().err.endswith("coterie dev: no leader within 0 s\n")
+
+
+async def test_a_signal_to_a_node_that_has_just_ended_keeps_its_return_code(tmp_path: Path) -> None:
+    """The signals race with the thread in which asyncio waits for the node, so this is repeated."""
+    cluster = prepared(tmp_path, 1)
+    cluster.program = ("-c", "import signal; signal.pause()")
+    for _ in range(50):
+        await cluster.start()
+        for _ in range(2_000):
+            cluster.signal("n1", signal.SIGKILL)
+        assert await cluster.ended("n1") == -signal.SIGKILL

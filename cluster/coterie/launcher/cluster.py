@@ -242,7 +242,10 @@ class LocalCluster:
         """Send a signal to a node, unless it has ended."""
         process = self._processes[name]
         if process.returncode is None:
-            process.send_signal(number)
+            # Not `send_signal`: it collects the status of a process that has just ended, and asyncio
+            # then reports the return code 255.
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(process.pid, number)
 
     def pause(self, name: str) -> None:
         """Suspend a node, unless it has ended. Its connections stay open, but it does not respond."""
