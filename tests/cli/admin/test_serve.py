@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import socket
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -146,3 +148,25 @@ async def test_invalid_certificates_end_with_2(tmp_path: Path) -> None:
         assert reason.startswith(named)
         assert "cannot be used" in reason
         assert reason.endswith(("(PEM)", "(PEM, without a password)"))
+
+
+def test_sigterm_ends_the_start_even_where_exceptions_are_dropped() -> None:
+    """Python drops them in finalizers, and while it compiles the constants of a module."""
+    program = """
+import signal, sys
+from coterie.__main__ import main
+
+class Signaller:
+    def __del__(self):
+        signal.raise_signal(signal.SIGTERM)
+
+def on_event(event, arguments):
+    if event == "import" and arguments[0] == "click":
+        Signaller()
+
+sys.addaudithook(on_event)
+main()
+"""
+    command = [sys.executable, "-c", program, *LEAST, "--print-config"]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
