@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from coterie.client.leases.lease import Lease, Renewal
-from coterie.client.leases.renewer import CancelScope, LeaseRenewer, Owner
+from coterie.client.leases.renewer import CHECK_INTERVAL_MS, CancelScope, LeaseRenewer, Owner
 from coterie.errors import LockHeld, LockLost, SessionExpired, Timeout
 
 
@@ -54,6 +54,23 @@ async def renewed(kept: RenewerSetup) -> Renewal:
 async def silent(_: RenewerSetup) -> Renewal:
     """Fail, because the cluster cannot be reached."""
     raise Timeout("no answer")
+
+
+@pytest.mark.parametrize(("blocks_s", "is_blamed"), [((), False), ((1,), False), ((4, 4), True)])
+async def test_a_loss_names_the_time_for_which_the_loop_was_blocked(
+    monkeypatch: pytest.MonkeyPatch, blocks_s: tuple[int, ...], is_blamed: bool
+) -> None:
+    loop = asyncio.get_running_loop()
+    loop_s = float(int(loop.time()))
+    with monkeypatch.context() as patches:
+        patches.setattr(loop, "time", lambda: loop_s)
+        kept = RenewerSetup()
+        for length_s in blocks_s:
+            loop_s += CHECK_INTERVAL_MS / 1_000 + length_s + 0.0005
+            await kept.at(kept.now_ms + 1_000 * length_s)
+        await kept.at(20_000)
+    text = str(kept.renewer.loss())
+    assert ("blocked" in text, "blocked for 8s; do not block" in text) == (is_blamed, is_blamed)
 
 
 async def test_a_lease_is_renewed_when_it_is_due() -> None:

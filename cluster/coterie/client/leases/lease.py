@@ -88,6 +88,7 @@ class Lease:
         self.ends_ms = self.grace_at_ms = self.renew_at_ms = sent_ms
         self.lost_reason: str | None = None
         self._refusal: str | None = None
+        self._blocked_ms = 0
         self._reported: LeaseState = "held"
         self._is_lost = False
         self._extend(Renewal(ttl_ms if expires_in_ms is None else expires_in_ms, sent_ms))
@@ -129,7 +130,7 @@ class Lease:
     def renewed(self, renewal: Renewal, now_ms: int) -> None:
         """Extend the lease, unless it was lost before the response arrived."""
         if self.state(now_ms) != "lost":
-            self._refusal = None
+            self._refusal, self._blocked_ms = None, 0
             self._extend(renewal)
             self._allow(_RESPONSE_TIMES * (now_ms - renewal.sent_ms))
 
@@ -154,6 +155,10 @@ class Lease:
         self.renewal_failed(now_ms)
         self._allow(2 * self.timeout_ms)
 
+    def blocked(self, length_ms: int) -> None:
+        """Note that the client could not run for this time."""
+        self._blocked_ms += length_ms
+
     def lose(self, reason: str) -> None:
         """End the lease now, because the cluster has ended it, or because its owner is gone."""
         if self.lost_reason is None:
@@ -162,4 +167,9 @@ class Lease:
     def why_lost(self) -> str:
         """Return the reason for error messages."""
         late = f"it was not renewed for {roughly(self.ttl_ms - self.margin_ms)}"
+        if self._blocked_ms >= self.ttl_ms // 2:
+            late += (
+                f", because this process or its event loop was blocked for {roughly(self._blocked_ms)}; "
+                "do not block in a coroutine, and run calls that hold the GIL in another process"
+            )
         return self.lost_reason or (f"{late}: {self._refusal}" if self._refusal else late)
