@@ -12,6 +12,7 @@ were killed, the command would get SIGPIPE during its clean-up.
 FD is a socket to the parent. Messages are JSON objects, one per line. The parent sends
 
     {"run": ["make", "deploy"], "environ": {…}, "group": 0, "keep_stderr": false, "until": [TERM_AT, KILL_AT]}
+        with "interruption": [12, 3000] the command is the child of a worker; see below
     {"until": [TERM_AT, KILL_AT]}       when to send SIGTERM and SIGKILL, in ms of CLOCK
     {"signal": 10}                      forward a signal to the command and its processes
 
@@ -26,6 +27,9 @@ and the guard responds
 
 and closes its side of the socket when all processes have ended. It exits when the parent has closed
 the other side: with 1 if it has received a terminating signal since the command started, otherwise with 0.
+
+The child of a worker gets the signal of its "interruption" instead of SIGTERM, and SIGKILL follows after the
+given ms at the latest. None of its processes outlives it, not even a daemon: they are stopped when it ends.
 """
 
 from __future__ import annotations
@@ -79,6 +83,8 @@ class CommandGuard:
         self._term_at = self._kill_at = sys.maxsize
         # The last signal sent because of a deadline.
         self._sent_signal = 0
+        # For the child of a worker: its first signal, and the time until SIGKILL.
+        self._interruption: tuple[int, int] | None = None
         # Stop all processes, even daemons.
         self._is_ending = False
         self._is_finished = False
@@ -136,11 +142,14 @@ class CommandGuard:
     def _handle(self, message: dict[str, Any]) -> None:
         if "until" in message:
             term_at, kill_at = message["until"]
-            if self._has_ended and not self._is_finished:
-                # The lock is being released: its deadlines must not be extended any more.
+            is_interrupted = self._interruption is not None and self._sent_signal
+            if is_interrupted or (self._has_ended and not self._is_finished):
+                # The lock or job is being released: its deadlines must not be extended any more.
                 term_at, kill_at = min(term_at, self._term_at), min(kill_at, self._kill_at)
             self._term_at, self._kill_at = term_at, kill_at
         if "run" in message:
+            self._interruption = message.get("interruption")
+            self._is_ending |= self._interruption is not None
             self._start(
                 message["run"], message["environ"], message["group"], message["keep_stderr"]
             )
@@ -196,11 +205,15 @@ class CommandGuard:
             if not left:
                 self._is_finished = True
                 return
+            if self._interruption is not None:
+                self._term_at = 0
         now = _now_ms()
         if now >= self._kill_at:
             # Repeatedly, because they may start new processes in the meantime.
             self._terminate(signal.SIGKILL)
         elif now >= self._term_at and not self._sent_signal:
+            if self._interruption is not None:
+                self._kill_at = min(self._kill_at, now + self._interruption[1])
             self._terminate(signal.SIGTERM)
             # A stopped process does not handle SIGTERM.
             self._signal(signal.SIGCONT)
@@ -234,12 +247,18 @@ class CommandGuard:
         denied = []
         for member in self._members():
             try:
-                os.kill(member.pid, number)
+                os.kill(member.pid, self._signal_for(member, number))
             except ProcessLookupError:
                 continue
             except PermissionError:
                 denied.append(member)
         return denied
+
+    def _signal_for(self, member: Process, number: int) -> int:
+        is_command = self._command is not None and member.pid == self._command.pid
+        if is_command and number == signal.SIGTERM and self._interruption is not None:
+            return self._interruption[0]
+        return number
 
     def _members(self) -> list[Process]:
         """Return the command and the processes that it started, directly or indirectly.

@@ -11,6 +11,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
 from typing import IO, Self, TypeAlias
 
 from coterie.launcher import guard
@@ -40,6 +41,7 @@ class Guarded:
         stdin: standard input of a background command. None: the command inherits ours, and in a
             terminal it belongs to our process group.
         keep_stderr: the command's standard error is a pipe, which the guard copies to ours.
+        folder: the command's working directory; by default, ours.
 
     Attributes:
         was_interrupted: the guard got a terminating signal; set at the end of the `with` block. Then the
@@ -48,7 +50,13 @@ class Guarded:
         stderr: with `keep_stderr`, the end of the command's standard error; set at the end of `run`.
     """
 
-    def __init__(self, stdin: IO[bytes] | None = None, *, keep_stderr: bool = False) -> None:
+    def __init__(
+        self,
+        stdin: IO[bytes] | None = None,
+        *,
+        keep_stderr: bool = False,
+        folder: Path | None = None,
+    ) -> None:
         self.stderr = ""
         self._keep_stderr = keep_stderr
         self.was_interrupted = False
@@ -65,6 +73,7 @@ class Guarded:
                 # The command inherits descriptors that a shell has opened for it.
                 close_fds=False,
                 stdin=stdin,
+                cwd=folder,
             )
             signal.pthread_sigmask(signal.SIG_SETMASK, before)
         self._writer: asyncio.StreamWriter | None = None
@@ -94,6 +103,7 @@ class Guarded:
         deadlines: Callable[[], Deadlines],
         log: Callable[[str], None],
         linger_s: Callable[[], float] = lambda: 0,
+        interruption: tuple[int, int] | None = None,
     ) -> int:
         """Run the command, and return its return code when all processes it started have ended.
 
@@ -104,6 +114,7 @@ class Guarded:
             deadlines: returns the current deadlines; called repeatedly.
             log: prints a message.
             linger_s: returns how long the guard waits for a signal after an exit with 0.
+            interruption: for the child of a worker: its signal, and the ms until SIGKILL; see `guard.py`.
 
         Raises:
             OSError: the command could not be started.
@@ -119,6 +130,7 @@ class Guarded:
             group=group,
             keep_stderr=self._keep_stderr,
             until=self._sent_deadlines,
+            interruption=interruption,
         )
         returncode = report = None
         is_stopped = False
@@ -164,7 +176,7 @@ class Guarded:
     async def _next_line(self, reader: asyncio.StreamReader) -> bytes:
         """Return the next message of the guard, or b"" if it has ended; update the deadlines."""
         while True:
-            self.update_deadlines()
+            self._send_deadlines(self._deadlines())
             try:
                 async with asyncio.timeout(UPDATE_EVERY_S):
                     return await reader.readline()
@@ -174,8 +186,13 @@ class Guarded:
                 return b""
 
     def update_deadlines(self) -> None:
-        """Send new deadlines to the guard. Call this when they may have become earlier."""
-        if (deadlines := self._deadlines()) != self._sent_deadlines:
+        """Send the deadlines to the guard if one has become earlier. Later ones are sent at the next regular update."""
+        deadlines, sent = self._deadlines(), self._sent_deadlines
+        if sent is not None and (deadlines[0] < sent[0] or deadlines[1] < sent[1]):
+            self._send_deadlines(deadlines)
+
+    def _send_deadlines(self, deadlines: Deadlines) -> None:
+        if deadlines != self._sent_deadlines:
             self._sent_deadlines = deadlines
             self._send(until=deadlines)
 
