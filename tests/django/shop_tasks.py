@@ -7,20 +7,20 @@ import queue
 import random
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 from functools import wraps
 from typing import Any
 
 from asgiref.sync import sync_to_async
-from django.db import transaction
+from django.db import connections, transaction
 from django.utils.html import format_html
 
 from coterie.django.compat import tasks
 
 steps: queue.SimpleQueue[str] = queue.SimpleQueue()
 may_end = threading.Event()
+connected: list[Any] = []
 
 
 class OutOfStock(Exception):
@@ -88,17 +88,18 @@ def cost(price: int, count: int) -> int:
 
 
 @tasks.task
-def spin(returns: bool = False) -> None:
-    try:
-        steps.put("started")
-        while True:
-            time.sleep(0.01)
-    except SystemExit:
-        steps.put("interrupted")
-        may_end.wait()
-        steps.put("cleaned up")
-        if not returns:
-            raise
+async def query() -> None:
+    def connect() -> None:
+        connections["default"].ensure_connection()
+        connected.append(connections["default"])
+
+    await sync_to_async(connect)()
+
+
+@tasks.task
+def block() -> None:
+    steps.put("started")
+    may_end.wait()
 
 
 @tasks.task
@@ -116,13 +117,9 @@ async def hang(returns: bool = False) -> None:
 
 @tasks.task
 async def offload(how: str) -> None:
-    def block() -> None:
-        steps.put("started")
-        may_end.wait()
-
     executor = ThreadPoolExecutor() if how == "executor" else None
     try:
-        await sync_to_async(block, thread_sensitive=how == "sensitive", executor=executor)()
+        await sync_to_async(block.func, thread_sensitive=how == "sensitive", executor=executor)()
     finally:
         steps.put("interrupted")
         if executor is not None:

@@ -7,7 +7,7 @@ import json
 import os
 import re
 import signal
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -189,17 +189,17 @@ async def block_in_thread():
 
 @pytest.mark.long  # A worker that stops waits only a few seconds of real time.
 @pytest.mark.coterie_nodes(1)
-@pytest.mark.parametrize(
-    ("task", "state"), [("stream", "ready"), ("block", "delayed"), ("block_in_thread", "delayed")]
-)
+@pytest.mark.parametrize("options", [(), ("--threads",)], ids=["children", "threads"])
+@pytest.mark.parametrize("task", ["stream", "block", "block_in_thread"])
 def test_a_worker_exits_although_a_task_does_not_end(
-    coterie_fresh_cluster: ProcessCluster, tmp_path: Path, task: str, state: str
+    coterie_fresh_cluster: ProcessCluster, tmp_path: Path, task: str, options: tuple[str, ...]
 ) -> None:
-    """If the task cannot be interrupted, its job waits until the process has ended."""
+    """A thread cannot be interrupted, so its job waits until the process has ended."""
+    state = "delayed" if options and task != "stream" else "ready"
     settings = SETTINGS + 'del OPTIONS["SCHEDULES"]'
     release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS + ENDLESS_TASKS)
     release.shell(f"{task}.enqueue()")
-    with release.worker("--grace", "100ms"):
+    with release.worker("--grace", "100ms", *options):
         until((tmp_path / "endless.log").exists)
     job = coterie_fresh_cluster.client().tube("default").job(1)
     assert (job.state, job.failures) == (state, 0)
@@ -223,24 +223,31 @@ def convert():
 
 
 @pytest.mark.coterie_nodes(1)
+@pytest.mark.parametrize("options", [(), ("--threads",)], ids=["children", "threads"])
 @pytest.mark.parametrize("is_child_first", [False, True])
 def test_a_signal_for_all_processes_does_not_fail_a_task(
-    coterie_fresh_cluster: ProcessCluster, tmp_path: Path, is_child_first: bool
+    coterie_fresh_cluster: ProcessCluster,
+    tmp_path: Path,
+    is_child_first: bool,
+    options: tuple[str, ...],
 ) -> None:
     """By default, systemd stops a service in this way, and a task has no retry."""
     settings = SETTINGS + 'del OPTIONS["SCHEDULES"]'
     release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS + WITH_CHILD)
     release.shell("convert.enqueue()")
-    with release.start("coterie_worker") as worker:
+    groups: list[int] = []
+    with release.start("coterie_worker", *options) as worker:
         assert worker.stdout is not None
         try:
             assert worker.stdout.readline().startswith("Running")
-            child = int(worker.stdout.readline())
+            groups.append(os.getpgid(child := int(worker.stdout.readline())))
             if is_child_first:
                 os.kill(child, signal.SIGTERM)
                 assert worker.stdout.readline() == "ended\n"
         finally:
-            os.killpg(worker.pid, signal.SIGTERM)
+            for group in dict.fromkeys((worker.pid, *groups)):
+                with suppress(ProcessLookupError):
+                    os.killpg(group, signal.SIGTERM)
         assert "finished" not in worker.stdout.read()
     job = coterie_fresh_cluster.client().tube("default").job(1)
     assert (worker.returncode, job.state, job.failures) == (0, "ready", 0)

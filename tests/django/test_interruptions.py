@@ -1,4 +1,7 @@
-"""A stop, a time limit and a loss interrupt a running task once, and its job ends after it."""
+"""A stop, a time limit and a loss interrupt a running task once, and its job ends after it.
+
+These workers have threads. `tests/launcher/children/` has those with child processes.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +27,13 @@ from tests.polling import DEADLINE_S
 REASONS = ("stop", "limit", "loss")
 
 
-@pytest.fixture(params=["spin", "hang"])
-def task(request: pytest.FixtureRequest, shop: Any) -> Any:
+@pytest.fixture
+def task(shop: Any) -> Any:
     """Return a task that runs until it is interrupted, and then waits for `may_end`."""
     shop.may_end.clear()
     while not shop.steps.empty():
         shop.steps.get()
-    return getattr(shop, request.param)
+    return shop.hang
 
 
 @pytest.fixture
@@ -85,12 +88,34 @@ def test_the_first_interruption_decides(
     if "loss" in reasons:
         assert job.state == "failed"
         assert "FAILED" not in reported or reasons[0] == "limit"
-    elif ending == "returns":
-        assert (job.state, reported) == ("done", ["SUCCESSFUL"])
     elif reasons[0] == "stop":
         assert (job.state, job.failures, reported) == ("ready", 0, [])
     else:
         assert (job.state, job.failures, reported) == ("failed", 1, ["FAILED"])
+
+
+@pytest.mark.usefixtures("task")
+def test_a_plain_task_in_a_thread_continues_and_is_done(
+    shop: Any, make: Any, coterie: VirtualCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(supervisor, "CLEAN_UP_S", 0.1)
+    backend, tube = make(), coterie.client().tube("shop/default")
+    shop.block.enqueue()
+    try:
+        with working(backend) as worker:
+            assert shop.steps.get(timeout=DEADLINE_S) == "started"
+            worker.stop(grace=0)
+        assert (worker.has_running_tasks, tube.job(1).state) == (True, "reserved")
+    finally:
+        shop.may_end.set()
+    until(lambda: tube.job(1).state == "done")
+
+
+def test_an_async_task_closes_its_connections(shop: Any, make: Any) -> None:
+    """Its queries run in a thread that ends with it."""
+    backend = make()
+    assert finished(backend, shop.query.enqueue()).status == "SUCCESSFUL"
+    assert shop.connected.pop().connection is None
 
 
 @pytest.mark.parametrize("how", ["sensitive", "insensitive", "executor"])
@@ -168,11 +193,13 @@ def test_a_time_limit_uses_retries_and_spares_the_next_task(
     assert finished(backend, shop.fail.enqueue()).errors[0].exception_class is shop.OutOfStock
 
 
+@pytest.mark.usefixtures("task")
+@pytest.mark.parametrize("name", ["block", "hang"])
 def test_a_task_that_hangs_after_its_time_limit_ends_the_worker(
-    shop: Any, make: Any, coterie: VirtualCluster, task: Any, monkeypatch: pytest.MonkeyPatch
+    shop: Any, make: Any, coterie: VirtualCluster, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(supervisor, "BLOCKED_S", 0.1)
-    backend, result = make(TIME_LIMIT="1s"), task.enqueue()
+    backend, result = make(TIME_LIMIT="1s"), getattr(shop, name).enqueue()
     try:
         with pytest.raises(CommandError, match="restart the process"):
             call_command("coterie_worker", grace="0s")

@@ -357,7 +357,8 @@ class AsyncClient:
             on_error: "release" (retry as the tube is configured) or "fail" (give the job up), or a
                 function that returns one of them. It does not apply after a stop.
             max_run_time: time limit of one attempt. The function is then interrupted, and an exception
-                counts as a failure. If it still runs a minute later, `run` raises an error.
+                counts as a failure. A plain function continues until it calls `ensure_held()`, so `run` warns of
+                such a limit. If the function still runs a minute later, `run` raises an error.
             on_lost: called with a job whose reservation was lost while it was handled.
 
         Examples:

@@ -561,8 +561,7 @@ class AsyncJob(Attempt):
         self._connection = connection
         self._deletes = deletes
         self._body_texts = body_texts
-        self._token = reserved.token
-        self._times_ms = reserved.created_at_ms, reserved.due_at_ms
+        self._reserved = reserved
         self.id: int = reserved.job
         self.tube: str = reserved.tube
         self.key: str | None = reserved.key
@@ -573,18 +572,22 @@ class AsyncJob(Attempt):
         self.group: str | None = reserved.group
         self.is_kept: bool = bool(reserved.keep_ms)
         self.body: Any = payload_in(reserved.body)
+        self._begin(lease, on_state)
+
+    def _begin(self, lease: Lease, on_state: OnState | None) -> None:
+        connection, token = self._connection, self._reserved.token
         self._renewer = LeaseRenewer(
             lease,
             kind=self.kind,
             name=str(self.id),
-            token=reserved.token,
+            token=token,
             owner=Owner(None, self),
             clock=connection.clock,
-            renew=_touching(connection, self.id, reserved.token),
+            renew=_touching(connection, self.id, token),
             lost_codes=RESERVATION_ENDED,
         )
         self._hold = Hold(self.kind, str(self.id), self._renewer)
-        self._hold.begin(Grant(reserved.token), on_state)
+        self._hold.begin(Grant(token), on_state)
         connection.lose_with_cluster(self._renewer)
 
     async def __aenter__(self) -> Self:
@@ -598,12 +601,12 @@ class AsyncJob(Attempt):
     @property
     def created_at(self) -> datetime:
         """When the job was put, in UTC."""
-        return datetime_of(self._times_ms[0])
+        return datetime_of(self._reserved.created_at_ms)
 
     @property
     def due_at(self) -> datetime:
         """The date of the job, the time of its schedule, or the end of its first delay, in UTC. A retry does not change it."""
-        return datetime_of(self._times_ms[1])
+        return datetime_of(self._reserved.due_at_ms)
 
     @property
     def raw_body(self) -> bytes:
@@ -717,17 +720,19 @@ class AsyncJob(Attempt):
     ) -> JobMoved:
         if not isinstance(error, BaseException | None):
             raise TypeError(f"invalid error {error!r}; expected an exception such as ValueError(…)")
-        response = await self._end_with(
+        body = await self._end_with(
             operation, error=failure_of(error), traceback=traceback_of(error), **fields
         )
-        return convert(response.body, JobMoved)
+        return convert(body, JobMoved)
 
     async def _end_with(self, operation: Operation[Any], **fields: object) -> Any:
+        """End the reservation with an operation, and return the body of its response."""
+
         def send(token: int, timeout_ms: int) -> Awaitable[object]:
             request = operation(self.id, token=token, **fields)
             return self._connection.call(request, timeout_ms=timeout_ms)
 
-        return await self._end(send)
+        return (await self._end(send)).body
 
     async def _end(self, send: Callable[[int, int], Awaitable[object]]) -> Any:
         """End the reservation with a function that gets the token and a time limit in ms."""
@@ -772,11 +777,24 @@ async def delete_after_loss(job: AsyncJob, loss: LockLost, result: Any) -> bool:
     stored = None
     with contextlib.suppress(TypeError, ValueError, RecursionError):
         stored = result_of(result) if result is not None and job.is_kept else None
+    request = operations.delete_job(job.id, token=job._reserved.token, result=stored)
     try:
-        await job._connection.call(operations.delete_job(job.id, token=job._token, result=stored))
+        await job._connection.call(request)
     except CoterieError:
         return False
     return True
+
+
+def reservation_of(job: AsyncJob) -> tuple[Reservation, bytes]:
+    """Return a job for another process: its reservation without the body, and the body as JSON text."""
+    return msgspec.structs.replace(job._reserved, body=None), bytes(job._body_texts()[job.id])
+
+
+async def end_job(job: AsyncJob, operation_id: str, fields: Mapping[str, object]) -> Any:
+    """Delete, release or fail a job for another process, and return the body of the response."""
+    endings = operations.delete_job, operations.release_job, operations.fail_job
+    [operation] = [each for each in endings if each.id == operation_id]
+    return await job._end_with(operation, **fields)
 
 
 async def _put_all(connection: Connection, parts: list[list[dict[str, object]]]) -> list[JobPut]:

@@ -3,42 +3,35 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any
 
-from asgiref.sync import async_to_sync
-from django.db import Error, connections
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+from django.db import connections
 
 from coterie.client.leases.holds import Hold
-from coterie.client.workers.interruptions import exit_on_interrupt, on_interrupt
+from coterie.client.workers.interruptions import await_function, call_function
 from coterie.client.workers.offloading import follow_threads
 
 
 def call_task(hold: Hold, task: Any, /, *args: object, **kwargs: object) -> object:
     """Call a task, and return its value when it has ended.
 
-    If the hold is interrupted, an async task is cancelled. Any other task gets `SystemExit` at its next
-    line of Python, so that it rolls back its transaction.
+    If the hold is interrupted, an async task is cancelled. In a child process, any other task gets
+    `SystemExit`, so that it rolls back its transaction. In a thread, it continues.
 
     Raises:
-        TimeoutError: the task has raised an exception after its time limit.
-        LockLost: a stop or a loss has ended the task.
+        TimeoutError: its time limit has interrupted the task.
+        LockLost: a stop or a loss has interrupted the task.
     """
-
-    async def call_async() -> object:
-        current = asyncio.current_task()
-        assert current is not None
-        follow_threads(current.get_loop())
-        with on_interrupt(hold, partial(current.get_loop().call_soon_threadsafe, current.cancel)):
-            return await task.acall(*args, **kwargs)
-
+    function = partial(task.func, *args, **kwargs)
     try:
         if iscoroutinefunction(task.func):
-            return async_to_sync(call_async)()
-        with exit_on_interrupt(hold):
-            return task.call(*args, **kwargs)
+            return asyncio.run(_call_async(hold, function))
+        return call_function(hold, function)
     except BaseException as error:
         if hold.interruption is None:
             raise
@@ -47,15 +40,25 @@ def call_task(hold: Hold, task: Any, /, *args: object, **kwargs: object) -> obje
         if isinstance(error, Exception):
             raise
         raise hold.loss() from error
-    finally:
-        if hold.interruption is not None:
-            # The task may have left a query or a transaction half done, and its thread is used again.
-            _discard_connections()
 
 
-def _discard_connections() -> None:
-    """Close and forget the connections of this thread. Django never reopens one that was closed inside `atomic`."""
-    for connection in connections.all(initialized_only=True):
-        del connections[connection.alias]
-        with suppress(Error):
-            connection.close()
+async def _call_async(hold: Hold, function: Callable[[], Awaitable[object]]) -> object:
+    """Run a task as Django runs an async view: with its own thread for `sync_to_async`.
+
+    Not with `async_to_sync`, which moves the coroutine out of the main thread, where a child gets its signal.
+    """
+    loop = asyncio.get_running_loop()
+    follow_threads(loop)
+
+    def cancel() -> None:
+        # The loop ends with the task.
+        with suppress(RuntimeError):
+            loop.call_soon_threadsafe(running.cancel)
+
+    async with ThreadSensitiveContext():
+        running = asyncio.create_task(await_function(hold, function))
+        hold.on_interrupt.append(cancel)
+        try:
+            return await running
+        finally:
+            await sync_to_async(connections.close_all)()

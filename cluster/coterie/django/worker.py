@@ -9,6 +9,7 @@ from contextvars import copy_context
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
+from inspect import iscoroutinefunction
 from traceback import format_exception
 from typing import Any
 
@@ -24,15 +25,18 @@ from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job
 from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.attempts import use_time_limits
+from coterie.client.workers.calls import GiveUp
 from coterie.client.workers.offloading import current_call
 from coterie.client.workers.service import GRACE, has_functions
-from coterie.client.workers.worker import limit_work
+from coterie.client.workers.worker import before_run, limit_work, name_limited_threads
 from coterie.django import results
 from coterie.django.calls import bind, call_in
 from coterie.django.compat import Status, base, normalize_json, signals, tasks
 from coterie.django.interruptions import call_task
 from coterie.django.options import Config, suggestion
 from coterie.errors import CoterieError
+
+_GIVEN_UP = "%s (%s) has failed, and is not retried"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,10 +53,13 @@ class TaskContext(tasks.TaskContext):  # type: ignore[name-defined]  # of either
 
 
 class TaskWorker:
-    """Runs the tasks of some queues in threads.
+    """Runs the tasks of some queues in threads. The command `coterie_worker` passes them to child processes.
 
     Args:
         sender: the sender of Django's signals.
+
+    Attributes:
+        job_worker: the worker of the SDK that takes their jobs.
 
     Raises:
         ValueError: a queue is not one of QUEUES.
@@ -65,33 +72,42 @@ class TaskWorker:
             if not config.allows(queue):
                 raise ValueError(f'unknown queue "{queue}"; {suggestion(queue, config.queues)}')
         # Import the tasks now, so that a broken module stops the worker before it takes a job.
-        LOG.info("found %d tasks", len(config.tasks))
+        found = config.tasks
         self._config, self._client, self._sender = config, client, sender
-        self._worker = client.worker(
+        self.job_worker = client.worker(
             *map(config.tube, queues), handle=self._handle, concurrency=concurrency
         )
-        use_time_limits(inner_of(self._worker), self._limit_ms_of)
+        inner = inner_of(self.job_worker)
+        before_run(inner, partial(LOG.info, "found %d tasks", len(found)))
+        use_time_limits(inner, self._limit_ms_of)
+        limited = [
+            path
+            for path, task in found.items()
+            if not iscoroutinefunction(task.func)
+            and any(config.options_of(queue, path).time_limit for queue in queues)
+        ]
+        name_limited_threads(inner, limited)
 
     def limit(self, *, max_tasks: int | None = None, batch: bool = False) -> None:
         """Let `run` return after a number of attempts, or when no task is ready or in progress."""
-        limit_work(inner_of(self._worker), max_jobs=max_tasks, burst=batch)
+        limit_work(inner_of(self.job_worker), max_jobs=max_tasks, burst=batch)
 
     def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Run tasks until `stop` or a signal, as `Worker.run` of the client.
 
         Raises:
-            RuntimeError: a task still runs a minute after its time limit.
+            RuntimeError: a task still runs a minute after its time limit, or a child process cannot start.
         """
-        self._worker.run(signals=signals, grace=grace)
+        self.job_worker.run(signals=signals, grace=grace)
 
     @property
     def has_running_tasks(self) -> bool:
         """Whether a task is in progress, which is possible after `run`."""
-        return has_functions(inner_of(self._worker))
+        return has_functions(inner_of(self.job_worker))
 
     def stop(self, *, grace: Length | None = None) -> None:
         """Start no further task, and interrupt the running ones after `grace`, as `Worker.stop`."""
-        self._worker.stop(grace=grace)
+        self.job_worker.stop(grace=grace)
 
     def _limit_ms_of(self, job: AsyncJob) -> int | None:
         try:
@@ -166,20 +182,22 @@ class TaskWorker:
             value = call_task(hold, task, *context, *result.args, **result.kwargs)
         except BaseException as error:
             if job.failures >= options.retries or job.failures + 1 == job.max_failures:
-                current_call().give_up = partial(copy_context().run, self._fail, job, result, error)
+                report = partial(copy_context().run, self._report_failure, job, result, error)
+                current_call().give_up = GiveUp(error, report)
             raise
         try:
             done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
             stored = results.job_result(results.with_value(done, normalize_json(value)))
         except Exception as error:  # noqa: BLE001 - it is the outcome
             # The work is done, and must not be repeated because of its value.
-            self._fail(job, result, error)
+            self._report_failure(job, result, error)
+            job.fail(error=error)
             return None
         self._send_finished(done)
         return stored
 
-    def _fail(self, job: Job, result: Any, error: BaseException) -> None:
-        """Send the signal for a task that has failed, and give its job up."""
+    def _report_failure(self, job: Job, result: Any, error: BaseException) -> None:
+        """Send the signal for a task that has failed for good, and log it."""
         path, traceback = results.path_of(type(error)), "".join(format_exception(error))
         errors = [base.TaskError(exception_class_path=path, traceback=traceback)]
         try:
@@ -190,10 +208,13 @@ class TaskWorker:
                 replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=errors)
             )
         close_old_connections()
-        _give_up(job, error, is_printed=_django_prints_errors())
+        if _django_prints_errors():
+            LOG.warning(_GIVEN_UP, job, job.name)
+        else:
+            LOG.error(_GIVEN_UP, job, job.name, exc_info=error)
 
     def _raise_if_timed_out(self, job: Job) -> None:
-        """Raise the error of a previous attempt that hung after its time limit, and could not give the job up."""
+        """Raise the error of a previous attempt that was killed or hung after its time limit, and could not give the job up."""
         with suppress(CoterieError):
             last = self._client.tube(job.tube).job(job.id).last_error
             if last is not None and last.type == TimeoutError.__name__:
@@ -204,12 +225,8 @@ class TaskWorker:
         signals.task_finished.send_robust(self._sender, task_result=result)
 
 
-def _give_up(job: Job, error: BaseException, *, is_printed: bool = False) -> None:
-    text = "%s (%s) has failed, and is not retried"
-    if is_printed:
-        LOG.warning(text, job, job.name)
-    else:
-        LOG.error(text, job, job.name, exc_info=error)
+def _give_up(job: Job, error: BaseException) -> None:
+    LOG.error(_GIVEN_UP, job, job.name, exc_info=error)
     job.fail(error=error)
 
 

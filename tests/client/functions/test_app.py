@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
@@ -20,7 +21,9 @@ import pytest
 
 from coterie import App, AsyncJob, Job
 from coterie.client.functions.app import declarations_of
+from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import Connection
+from coterie.client.sync.mixins import inner_of
 from coterie.errors import DuplicateKey, Timeout
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.docs.pages import ROOT
@@ -337,21 +340,41 @@ async def hang() -> None:
     await asyncio.Future()
 
 
-def spin() -> None:
-    while True:
-        time.sleep(0.001)
+async def swallow() -> None:
+    with suppress(asyncio.CancelledError):
+        await hang()
 
 
-@pytest.mark.parametrize("function", [hang, spin])
-def test_a_function_is_interrupted_at_its_time_limit(function: Any) -> None:
+@pytest.mark.parametrize("function", [hang, swallow])
+def test_a_coroutine_is_interrupted_at_its_time_limit(
+    function: Any, caplog: pytest.LogCaptureFixture
+) -> None:
     app = App("shop")
     put = app.job(max_run_time="1ms")(function).put()
     burst(app)
     error = app.client.tube("shop").job(put.job).last_error
     assert error is not None and error.type == "TimeoutError"
+    assert "cannot stop a plain function" not in caplog.text
 
 
-async def test_a_stop_interrupts_a_plain_function_without_a_failure(
+def test_a_time_limit_does_not_stop_a_plain_function_in_a_thread(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    app = App("shop")
+
+    @app.job(max_run_time="1s", keep="1h")
+    def slow() -> str:
+        while hold_of(inner_of(app.current_job())).interruption is None:
+            time.sleep(0.001)
+        return "complete"
+
+    put = slow.put()
+    burst(app)
+    assert app.client.tube("shop").job(put.job).result == "complete"
+    assert "cannot stop a plain function in a thread (slow)" in caplog.text
+
+
+async def test_a_stop_ends_a_plain_function_that_checks_its_job_without_a_failure(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     app = App("shop")
@@ -359,7 +382,9 @@ async def test_a_stop_interrupts_a_plain_function_without_a_failure(
     @app.job
     def endless() -> None:
         worker.stop(grace=0)
-        spin()
+        while True:
+            app.current_job().ensure_held()
+            time.sleep(0.001)
 
     put, worker = endless.put(), app.worker()
     await asyncio.to_thread(worker.run)

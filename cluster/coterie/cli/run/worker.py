@@ -7,6 +7,7 @@ import logging
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import click
@@ -26,8 +27,8 @@ Examples:
 
 The module is imported from the current folder or the Python path, so coterie must be installed in the
 environment of your program. On SIGTERM or Ctrl-C, no new work is started, and running handlers can
-continue for --grace. Then they are interrupted. If a thread does not end, the process exits, and other
-workers get its work 10 s later.
+continue for --grace. Then they are interrupted. A child process is killed 3 s later. If a thread does
+not end, the process exits, and other workers get its work 10 s later.
 
 Exit codes: see coterie --help
 """
@@ -45,6 +46,11 @@ Exit codes: see coterie --help
     "--concurrency",
     type=click.IntRange(1, 1_000),
     help="Number of jobs at the same time.  [default: 1]",
+)
+@click.option(
+    "--threads",
+    is_flag=True,
+    help="Run the functions of an app in this process. This needs less memory, but only coroutines can be stopped.",
 )
 @click.option(
     "--max-run-time",
@@ -65,6 +71,7 @@ def command(
     target: str,
     tubes: tuple[str, ...],
     concurrency: int | None,
+    threads: bool,
     max_run_ms: int | None,
     max_jobs: int | None,
     burst: bool,
@@ -74,21 +81,33 @@ def command(
 ) -> None:
     """Run the functions of a coterie.App as jobs, until SIGTERM or Ctrl-C.
 
+    Each job runs in one of --concurrency child processes, which import the module again.
+
     The worker first creates the schedules of the app that are missing. To change or remove
     them, run coterie schedules apply.
 
     ATTRIBUTE can also be a function that handles each job of --tube, or the result of
-    client.worker(…) or client.runner(…), of the sync or the asyncio client.
+    client.worker(…) or client.runner(…), of the sync or the asyncio client. These run in
+    the worker's own process.
     """
+    from coterie.client.functions.app import App
     from coterie.client.workers.reloading import is_reloaded, reload_on_changes
+    from coterie.launcher import children
 
-    if reload and not is_reloaded():
+    # Before the import, which can change the working directory and start programs.
+    folder, is_child = Path.cwd(), children.is_child()
+    if reload and not is_reloaded() and not is_child:
         with _as_usage_error():
             reload_on_changes()
         return
     found = imported(target, endpoints)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    if is_child:
+        children.serve(found.worker())
+        return
     service = _service_for(target, found, tubes, concurrency, max_run_ms)
+    if isinstance(found, App) and not threads:
+        children.use_children(service, folder)
     if max_jobs or burst:
         _limit(service, max_jobs, burst)
     with exits.on_error("coterie worker"):
@@ -167,6 +186,8 @@ def _run(service: Any, grace_ms: int) -> None:
             else:
                 run()
             code = exits.DONE
+        except RuntimeError as error:
+            raise click.ClickException(str(error)) from error
         finally:
             # The module may have closed its client.
             with suppress(ClientClosed):

@@ -166,8 +166,9 @@ class App:
             max_failures: failed attempts after which a job is given up; by default, as set for the tube, or 25.
             retry_delay: backoff after the first error; it doubles with each one. By default, as set for the tube, or 1 s.
             retry_delay_max: longest backoff; by default, as set for the tube, or an hour.
-            max_run_time: an attempt that takes longer is interrupted, and has failed. A coroutine is cancelled, and a
-                plain function gets `SystemExit`. If the function is still blocked a minute later, the worker ends.
+            max_run_time: an attempt that takes longer is interrupted, and has failed. A coroutine is cancelled. Under
+                `coterie worker`, a plain function gets `SystemExit`, and its process is killed 3 s later. With threads,
+                nothing stops a plain function; if it still runs a minute later, the worker ends.
             cron: also run it on this schedule, such as "0 3 * * *". It must need no arguments.
             timezone: the time zone of `cron`; by default, UTC.
             every: an interval instead of `cron`, such as "5m".
@@ -225,9 +226,9 @@ class App:
     def worker(
         self, *tubes: str, concurrency: int = 1, max_jobs: int | None = None, burst: bool = False
     ) -> Worker:
-        """Return a worker for the functions, as `coterie worker` runs it. Its `run` first creates the missing schedules.
+        """Return a worker for the functions, as `coterie worker --threads` runs it. Its `run` first creates the missing schedules.
 
-        Plain functions run in threads. All coroutines run in one event loop, which is not that of the caller.
+        Plain functions run in threads, in which nothing can stop them. All coroutines run in one event loop, which is not that of the caller.
         Each job starts with empty context variables, as a new thread does.
 
         Args:

@@ -6,9 +6,10 @@ A job that does not fit this version waits for a worker of another one; see `unk
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from threading import Lock
 
 from coterie.api.schema.durations import ms_of, roughly
@@ -22,8 +23,8 @@ from coterie.client.sync.client import Client, Job, Worker
 from coterie.client.sync.mixins import handle_for, inner_of
 from coterie.client.workers.attempts import use_time_limits
 from coterie.client.workers.calls import Handler
-from coterie.client.workers.interruptions import exit_on_interrupt
-from coterie.client.workers.worker import use_handlers
+from coterie.client.workers.interruptions import await_function, call_function
+from coterie.client.workers.worker import before_run, name_limited_threads, use_handlers
 
 # A backlog of unknown jobs must not flood the log. So within this time, it has each name once, and only some names.
 REPORT_EVERY_MS = 60_000
@@ -48,18 +49,19 @@ def worker_for(
         LOG.warning(
             'no function of "%s" uses the tube "%s"; it has: %s', app, tube, ", ".join(known)
         )
-    LOG.info(
-        "%s: taking jobs from %s for: %s",
-        app,
-        ", ".join(tubes or known),
-        ", ".join(sorted(definitions)),
-    )
     dispatcher = _Dispatcher(client, definitions)
     worker = client.worker(
         *(tubes or known), handle=dispatcher.handle_unknown, concurrency=concurrency
     )
-    use_handlers(inner_of(worker), dispatcher.handler_of)
-    use_time_limits(inner_of(worker), dispatcher.limit_ms_of)
+    inner, names = inner_of(worker), sorted(definitions)
+    text = "%s: taking jobs from %s for: %s"
+    before_run(inner, partial(LOG.info, text, app, ", ".join(tubes or known), ", ".join(names)))
+    use_handlers(inner, dispatcher.handler_of)
+    use_time_limits(inner, dispatcher.limit_ms_of)
+    limited = [each for each in definitions.values() if each.limit_ms is not None]
+    name_limited_threads(
+        inner, [each.name for each in limited if not inspect.iscoroutinefunction(each.function)]
+    )
     return worker
 
 
@@ -79,27 +81,24 @@ class _Dispatcher:
         if (found := self._definitions.get(job.name)) is None:
             return None
         try:
-            function, arguments = found.function, found.arguments.decode(job.raw_body)
+            function = partial(found.function, **found.arguments.decode(job.raw_body))
         except Exception as error:  # noqa: BLE001 - the classes of the arguments may raise anything
             problem = error
             return lambda job: self._postpone(handle_for(Job, job, self._client), problem)
 
         async def call_coroutine(job: AsyncJob) -> object:
             CURRENT_JOB.set(job)
-            return _result_for(job, await function(**arguments))
+            return await _awaited_result(job, function)
 
-        def call_in_thread(job: AsyncJob) -> object:
+        def call_plain(job: AsyncJob) -> object:
             CURRENT_JOB.set(handle_for(Job, job, self._client))
-            hold = hold_of(job)
-            try:
-                with exit_on_interrupt(hold):
-                    return _result_for(job, function(**arguments))
-            except SystemExit as error:
-                if hold.interruption is None:
-                    raise
-                raise hold.loss() from error
+            result = call_function(hold_of(job), function)
+            # For example, a plain decorator has returned the coroutine of the function below it.
+            if inspect.isawaitable(result):
+                return _awaited_result(job, lambda: result)
+            return _result_for(job, result)
 
-        handler = call_coroutine if inspect.iscoroutinefunction(function) else call_in_thread
+        handler = call_coroutine if inspect.iscoroutinefunction(found.function) else call_plain
         # Some errors name the handler.
         handler.__qualname__ = found.path
         return handler
@@ -128,6 +127,10 @@ class _Dispatcher:
                 return False
             self._reported.add(name)
             return True
+
+
+async def _awaited_result(job: AsyncJob, function: Callable[[], Awaitable[object]]) -> object:
+    return _result_for(job, await await_function(hold_of(job), function))
 
 
 def _result_for(job: AsyncJob, result: object) -> object:

@@ -44,6 +44,21 @@ class CommandFailed(Exception):
         self.detail, self.output = detail, output
 
 
+class FunctionFailed(CommandFailed):
+    """A function in a child process has raised an exception, or that process has died.
+
+    Attributes:
+        kind: the type that the cluster stores.
+        is_logged: the child has logged the exception.
+    """
+
+    def __init__(
+        self, kind: str, message: str, traceback: str | None = None, *, is_logged: bool = False
+    ):
+        super().__init__(message, output=traceback or "")
+        self.kind, self.is_logged = kind, is_logged
+
+
 def payload_of(data: Any, default: Default | None = None) -> object:
     """Return the JSON value of a payload.
 
@@ -130,7 +145,7 @@ def failure_of(error: BaseException | None) -> dict[str, str] | None:
     if (command := _failed_command(error)) and command.detail:
         message += f": {command.detail}"
     return {
-        "type": type(error).__name__,
+        "type": error.kind if isinstance(error, FunctionFailed) else type(error).__name__,
         # Messages with file names may contain surrogates, which UTF-8 cannot encode.
         "message": message[:_MESSAGE_LENGTH_MAX].encode(errors="replace").decode(),
         "worker": f"{socket.gethostname()}:{os.getpid()}",
@@ -141,15 +156,22 @@ def traceback_of(error: BaseException | None) -> str | None:
     """Return the traceback of an error, without the frames that have called the handler."""
     if command := _failed_command(error):
         return command.output or None
+    # A long message must not displace the frames.
+    parts = [part[:_MESSAGE_LENGTH_MAX].rstrip("\n") + "\n" for part in _parts_of(error)]
+    return _shortened(parts).encode(errors="replace").decode() or None
+
+
+def _parts_of(error: BaseException | None) -> list[str]:
+    """Format an error from the first frame of the program on; nothing if it has no such frame."""
     frames = None if error is None else error.__traceback__
     while frames and str(frames.tb_frame.f_globals.get("__name__")).startswith(_OWN_PACKAGES):
         frames = frames.tb_next
-    if frames is None:
-        return None
-    # A long message must not displace the frames.
-    parts = traceback.format_exception(None, error, frames)
-    text = _shortened([part[:_MESSAGE_LENGTH_MAX].rstrip("\n") + "\n" for part in parts])
-    return text.encode(errors="replace").decode()
+    if frames is not None:
+        return traceback.format_exception(None, error, frames)
+    # The error of a time limit is ours, but its cause shows where the function was interrupted.
+    if isinstance(error, TimeoutError) and (parts := _parts_of(error.__cause__)):
+        return parts + traceback.format_exception_only(error)
+    return []
 
 
 def _failed_command(error: BaseException | None) -> CommandFailed | None:

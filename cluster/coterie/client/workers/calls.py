@@ -14,11 +14,11 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any, TypeAlias, TypeVar
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 from weakref import ref
 
 from coterie.client.leases.held import Held, hold_of
-from coterie.client.leases.holds import Reason
+from coterie.client.leases.holds import Interruption, Reason
 from coterie.client.leases.renewer import CALLER
 from coterie.client.rpc.running_attempt import wake
 from coterie.client.workers.offloading import CALL, follow_threads
@@ -61,6 +61,39 @@ def check_result(handler: Handler[Any], result: object) -> None:
     raise TypeError(f"{handler!r} returned {result!r}, which has not run; run it in the function")
 
 
+def error_of_attempt(
+    handler: Handler[Any], raised: BaseException | None, interruption: Interruption | None
+) -> Exception | None:
+    """Return the error to report for an exception of a handler. The one that has interrupted it is not an error."""
+    if interruption is not None and interruption.reason == "limit":
+        late = TimeoutError(interruption.why)
+        late.__cause__ = raised
+        return late
+    if raised is None or (interruption and isinstance(raised, asyncio.CancelledError | LockLost)):
+        return None
+    # A StopIteration cannot be raised in a task.
+    if isinstance(raised, Exception) and not isinstance(raised, StopIteration):
+        return raised
+    event = f"raised {type(raised).__name__}: {raised}"
+    if isinstance(raised, asyncio.CancelledError):
+        event = "awaited something that was cancelled"
+    wrapped = RuntimeError(f"{handler!r} {event}")
+    wrapped.__cause__ = raised
+    return wrapped
+
+
+class GiveUp(NamedTuple):
+    """The wish of a handler that its job is given up if its error counts as a failure.
+
+    Attributes:
+        error: the error that the cluster stores.
+        report: called before the job is given up.
+    """
+
+    error: BaseException
+    report: Callable[[], object]
+
+
 class FunctionCall:
     """A call of a handler, and the facts that decide its outcome.
 
@@ -69,12 +102,12 @@ class FunctionCall:
         hold: the hold of that argument.
         is_running: the handler has not ended.
         result: the value that it has returned.
-        give_up: if the handler sets it, and its error counts, this is called in a thread to report the failure.
+        give_up: the handler may set it before it raises its error.
     """
 
     is_running = True
     result: Any = None
-    give_up: Callable[[], object] | None = None
+    give_up: GiveUp | None = None
     _error: BaseException | None = None
     # The work of the threads whose wait the interruption has cancelled.
     _offloaded: tuple[Future[Any], ...] = ()
@@ -102,24 +135,9 @@ class FunctionCall:
 
     @property
     def failure(self) -> Exception | None:
-        """The error of the attempt. The exception that has interrupted the handler is not one."""
-        error = None if self.is_running else self._error
-        if self.reason == "limit":
-            assert self.hold.interruption is not None
-            late = TimeoutError(self.hold.interruption.why)
-            late.__cause__ = error
-            return late
-        if error is None or (self.reason and isinstance(error, asyncio.CancelledError | LockLost)):
-            return None
-        # A StopIteration cannot be raised in a task.
-        if isinstance(error, Exception) and not isinstance(error, StopIteration):
-            return error
-        event = f"raised {type(error).__name__}: {error}"
-        if isinstance(error, asyncio.CancelledError):
-            event = "awaited something that was cancelled"
-        wrapped = RuntimeError(f"{self._handler!r} {event}")
-        wrapped.__cause__ = error
-        return wrapped
+        """The error of the attempt."""
+        raised = None if self.is_running else self._error
+        return error_of_attempt(self._handler, raised, self.hold.interruption)
 
     def start(self, threads: Threads) -> None:
         """Start the handler with a copy of the current context variables, unless it is interrupted already."""

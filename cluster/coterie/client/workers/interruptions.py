@@ -1,41 +1,77 @@
-"""Interrupt a function that does not check its job: one of an `App`, or a task of Django."""
+"""Call a function that does not get its job as an argument: one of an `App`, or a task of Django.
+
+Such a function cannot know that a return would finish its job. With a bare `except:`, it may catch the exception
+that interrupts it, and return with half of its work done. So a return counts only if no such exception was raised.
+
+A coroutine function is cancelled. A plain function gets `SystemExit`, but only in a child process
+(`launcher/children/`), which is replaced afterwards: the exception can leave any lock of the process taken.
+"""
 
 from __future__ import annotations
 
-import ctypes
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
-from functools import partial
+import asyncio
+from collections.abc import Awaitable, Callable
+from types import FrameType
+from typing import NoReturn
 
 from coterie.client.leases.holds import Hold
 
 
-def exit_on_interrupt(hold: Hold) -> AbstractContextManager[None]:
-    """Return a block in which an interruption raises `SystemExit` in this thread, at its next line of Python."""
-    return on_interrupt(hold, partial(_raise_exit_in, threading.get_ident()))
+def call_function(hold: Hold, function: Callable[[], object]) -> object:
+    """Return the result of a plain function.
+
+    Raises:
+        LockLost: the hold was interrupted before the call, or the function has caught its interruption.
+    """
+    try:
+        hold.raise_in_function = _exit
+        _check_not_interrupted(hold)
+        result = function()
+    finally:
+        hold.raise_in_function = None
+    if hold.has_warned:
+        _check_not_interrupted(hold)
+    return result
 
 
-@contextmanager
-def on_interrupt(hold: Hold, interrupt: Callable[[], object]) -> Iterator[None]:
-    """Call `interrupt` if the hold is interrupted during the block; raise `LockLost` if it was before."""
-    # Keeps the thread in the block during the interruption, which must not reach the code after it.
-    leaving = threading.Lock()
-    is_inside = True
+async def await_function(hold: Hold, function: Callable[[], Awaitable[object]]) -> object:
+    """Do the same as `call_function`, for a coroutine function."""
+    task = asyncio.current_task()
+    assert task is not None
+    loop = task.get_loop()
 
-    def interrupt_if_inside() -> None:
-        with leaving:
-            if is_inside:
-                interrupt()
+    def cancel() -> None:
+        # The coroutine is in a call that blocks, and may never reach another `await`.
+        if asyncio.current_task(loop) is task:
+            raise asyncio.CancelledError
+        task.cancel()
+        # After a signal handler, the loop would continue to wait.
+        loop.call_soon_threadsafe(lambda: None)
 
     try:
-        hold.on_interrupt.append(interrupt_if_inside)
-        hold.current()
-        yield
+        hold.raise_in_function = cancel
+        _check_not_interrupted(hold)
+        result = await function()
     finally:
-        with leaving:
-            is_inside = False
+        hold.raise_in_function = None
+    if hold.has_warned or task.cancelling():
+        _check_not_interrupted(hold)
+    return result
 
 
-def _raise_exit_in(thread: int) -> None:
-    ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(SystemExit))
+def interrupt_function(hold: Hold, frame: FrameType | None) -> None:
+    """Interrupt the function of a hold, if it is running. Call this in a signal handler, with its frame."""
+    # Python can run the handler just after the function has returned. An exception there would drop its result.
+    callers = call_function.__code__, await_function.__code__
+    if hold.raise_in_function is not None and not (frame and frame.f_code in callers):
+        hold.has_warned = True
+        hold.raise_in_function()
+
+
+def _check_not_interrupted(hold: Hold) -> None:
+    if hold.interruption is not None:
+        raise hold.loss()
+
+
+def _exit() -> NoReturn:
+    raise SystemExit("the job was interrupted")

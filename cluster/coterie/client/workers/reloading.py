@@ -24,6 +24,20 @@ def is_reloaded() -> bool:
     return os.environ.get(_CHILD_VARIABLE) == str(os.getppid())
 
 
+def own_command() -> list[str]:
+    """Return the command line of this process."""
+    words = [sys.executable, *sys.orig_argv[1:]]
+    # The settings of a project may change the working directory, in which `manage.py` was a relative path.
+    main = sys.modules["__main__"]
+    if (
+        main.__spec__ is None
+        and (script := getattr(main, "__file__", None))
+        and sys.argv[0] in words
+    ):
+        words[words.index(sys.argv[0])] = script
+    return words
+
+
 def reload_on_changes() -> None:
     """Run the command line of this process in a child, and replace that after each change in the current folder.
 
@@ -38,7 +52,7 @@ def reload_on_changes() -> None:
         raise ValueError(
             "--reload needs the package watchfiles; run: pip install watchfiles"
         ) from None
-    command = [sys.executable, *sys.orig_argv[1:]]
+    command = own_command()
     environ = os.environ | {_CHILD_VARIABLE: str(os.getpid())}
     stopped, child = threading.Event(), None
 

@@ -3,29 +3,43 @@
 from __future__ import annotations
 
 from argparse import ArgumentParser
+from pathlib import Path
 from typing import Any
 
+from django.core import checks
 from django.core.management.base import CommandError
 
+from coterie.client.sync.client import Worker
 from coterie.client.workers.exiting import exit_soon
 from coterie.client.workers.reloading import is_reloaded, reload_on_changes
 from coterie.client.workers.service import GRACE
 from coterie.django.backend import CoterieBackend
 from coterie.django.declarations import BackendDeclarations
 from coterie.django.management.base import BackendCommand
+from coterie.launcher import children
 
 
 class Command(BackendCommand):
     """Runs the tasks of a backend."""
 
-    help = "Run tasks until SIGTERM or Ctrl-C."
+    help = "Run tasks in child processes until SIGTERM or Ctrl-C."
 
     def add_arguments(self, parser: ArgumentParser) -> None:
         """Declare the options."""
         super().add_arguments(parser)
         add = parser.add_argument
         add("--queue", action="append", help="can be repeated (default: all QUEUES of the backend)")
-        add("--concurrency", type=int, default=1, help="number of threads (default: %(default)s)")
+        add(
+            "--concurrency",
+            type=int,
+            default=1,
+            help="number of tasks at the same time, each in a child process (default: %(default)s)",
+        )
+        add(
+            "--threads",
+            action="store_true",
+            help="run the tasks in threads of this process; this needs less memory, but only async tasks can be stopped",
+        )
         add(
             "--grace",
             default=GRACE,
@@ -39,14 +53,26 @@ class Command(BackendCommand):
             help="for development: restart when a Python file changes; needs the package watchfiles",
         )
 
+    def check(self, *args: Any, **options: Any) -> None:
+        """Run the system checks. A child also needs their imports, such as the URLs, but does not repeat the report."""
+        if children.is_child():
+            checks.run_checks()
+        else:
+            super().check(*args, **options)
+
     def handle_backend(self, backend: CoterieBackend, options: dict[str, Any]) -> None:
         """Run the worker."""
+        queues = options["queue"] or backend.config.known_queues
+        if children.is_child():
+            children.serve(backend.worker(queues).job_worker)
+            return
         if options["reload"] and not is_reloaded():
             reload_on_changes()
             return
-        queues = options["queue"] or backend.config.known_queues
         worker = backend.worker(queues, options["concurrency"])
         worker.limit(max_tasks=options["max_tasks"], batch=options["batch"])
+        if not options["threads"]:
+            self._use_children(worker.job_worker)
         BackendDeclarations(backend.config, backend.client).create_missing()
         self.stdout.write(f"Running the tasks of: {', '.join(queues)}")
         self.stdout.flush()
@@ -64,3 +90,10 @@ class Command(BackendCommand):
             if worker.has_running_tasks and self._called_from_command_line:
                 backend.client.close()
                 exit_soon(code)
+
+    def _use_children(self, worker: Worker) -> None:
+        if self._called_from_command_line:
+            children.use_children(worker, Path.cwd())
+        else:
+            # A child would repeat the command line of the calling program, such as a test runner.
+            children.log_threads("the worker was started with call_command")

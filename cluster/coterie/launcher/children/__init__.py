@@ -1,0 +1,64 @@
+"""Run each job of an app or of Django in a child process, so that no job can hurt its worker.
+
+    parent ── guard ── child ── the subprocesses of its job
+           ── guard ── child
+
+The *parent* is the worker's command. It reserves, renews and ends the jobs, and runs none of them (`parent.py`).
+A *child* repeats the parent's command line, so it imports the application itself, and inherits no connection or
+lock. It runs one job after the other in its main thread (`child.py`), and asks the parent about its job (`job.py`).
+Its *guard* (`launcher/guard.py`) stops it before the lease ends, also if the parent is dead or frozen.
+
+Only this module can be imported on Windows.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from functools import cache
+from pathlib import Path
+
+from coterie.client.rpc.connection import LOG
+from coterie.client.sync.client import Worker
+from coterie.client.sync.mixins import inner_of
+from coterie.client.sync.portal import is_gevent
+from coterie.client.workers.reloading import own_command
+
+if sys.platform != "win32":
+    from coterie.launcher.children.child import Child
+    from coterie.launcher.children.parent import Children
+
+_VARIABLE = "COTERIE_WORKER_CHILD"
+
+
+def use_children(worker: Worker, folder: Path) -> None:
+    """Let a worker run its jobs in child processes. If that is impossible, log why it uses threads.
+
+    In a child, the command has to call `serve` instead. The worker's `run` raises `RuntimeError` if a child cannot start.
+
+    Args:
+        folder: the working directory in which this process has started.
+    """
+    if sys.platform == "win32":
+        log_threads("child processes are not supported on Windows")
+    elif is_gevent():
+        log_threads("child processes are not supported under gevent")
+    else:
+        Children(inner_of(worker), own_command(), os.environ | {_VARIABLE: "1"}, folder)
+
+
+def log_threads(reason: str) -> None:
+    """Log that a command has selected `--threads` itself."""
+    LOG.warning("the jobs run in this process, as with --threads: %s", reason)
+
+
+@cache
+def is_child() -> bool:
+    """Return whether this process is a child of a worker. The programs that it starts from now on are not."""
+    return os.environ.pop(_VARIABLE, None) is not None
+
+
+def serve(worker: Worker) -> None:
+    """In a child, run the parent's jobs with the handlers of this worker. Return when the process has to exit."""
+    if sys.platform != "win32":
+        Child(inner_of(worker)).serve()

@@ -1,0 +1,254 @@
+"""A child of a worker: call the handlers in the main thread, for one job after the other."""
+
+from __future__ import annotations
+
+import asyncio
+import faulthandler
+import inspect
+import io
+import os
+import resource
+import signal
+import socket
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
+from contextvars import Context, copy_context
+from itertools import count
+from types import FrameType
+from typing import Any
+from weakref import ref
+
+import msgspec
+
+from coterie.client.leases.holds import lock_lost
+from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.payloads import failure_of, result_of, traceback_of
+from coterie.client.workers.calls import GiveUp, Handler, check_result, error_of_attempt
+from coterie.client.workers.interruptions import interrupt_function
+from coterie.client.workers.offloading import CALL
+from coterie.client.workers.signals import on_signals
+from coterie.client.workers.worker import AsyncWorker, handler_for
+from coterie.errors import LockLost
+from coterie.launcher.children.job import ChildHold, ChildJob
+from coterie.launcher.children.messages import (
+    INTERRUPT,
+    Answer,
+    Failure,
+    Outcome,
+    Question,
+    Started,
+    WillCount,
+    Work,
+)
+from coterie.version import __version__
+
+_STARTED = Started().encoded()
+
+
+class Child:
+    """Runs the jobs that the parent sends.
+
+    Args:
+        worker: has the handlers. It is never run.
+    """
+
+    def __init__(self, worker: AsyncWorker):
+        self._worker = worker
+        self._socket = _take_stdin()
+        self._input = self._socket.makefile("rb")
+        # All coroutines share one loop, so they can share connections. With a factory, it is not the thread's
+        # default loop, which a plain function could close.
+        self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        self._has_loop = False
+        self._asking, self._numbers = threading.Lock(), count(1)
+        self._hold: ChildHold | None = None
+        self._is_signalled = False
+
+    def serve(self) -> None:
+        """Run jobs until this process is interrupted, or the parent has ended."""
+        _prepare_output()
+        # systemd sends SIGTERM to all processes, but only the parent knows when the grace time ends.
+        with on_signals(lambda: None), closing(self._runner), self._socket, self._input:
+            signal.signal(INTERRUPT, self._on_signal)
+            self._send(f"{__version__}\n".encode())
+            while not self._is_signalled and (line := self._next_job()):
+                Context().run(self._run, msgspec.json.decode(line, type=Work))
+                # The function may have replaced the handler.
+                signal.signal(INTERRUPT, self._on_signal)
+
+    def _on_signal(self, _: int, frame: FrameType | None) -> None:
+        if self._is_signalled:
+            return
+        self._is_signalled = True
+        if (hold := self._hold) is not None:
+            hold.is_signalled = True
+            interrupt_function(hold, frame)
+        else:
+            # End the wait for the next job.
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RD)
+
+    def _run(self, work: Work) -> None:
+        hold = self._hold = ChildHold(work, self._ask)
+        hold.is_signalled |= self._is_signalled
+        self._send(_STARTED)
+        outcome = _Call(ChildJob(work, hold), hold).run(self._worker, self._await)
+        # Threads that the function has left behind must not take the messages about the next job.
+        with self._asking:
+            self._hold = None
+            hold.end()
+        outcome.is_signalled = self._is_signalled
+        self._send(outcome.encoded())
+
+    def _await(self, awaitable: Awaitable[object]) -> object:
+        async def result() -> object:
+            return await awaitable
+
+        self._has_loop = True
+        return self._runner.run(result(), context=copy_context())
+
+    # The socket.
+
+    def _next_job(self) -> bytes:
+        if self._has_loop:
+            # A coroutine may have left tasks that keep its connections and sessions alive.
+            self._await(self._until_readable())
+        return self._receive()
+
+    async def _until_readable(self) -> None:
+        loop, readable = asyncio.get_running_loop(), asyncio.Event()
+        loop.add_reader(self._socket, readable.set)
+        try:
+            await readable.wait()
+        finally:
+            loop.remove_reader(self._socket)
+
+    def _ask(self, hold: ChildHold, question: Question) -> Any:
+        with self._asking:
+            if hold is not self._hold:
+                raise lock_lost(hold.kind, hold.name, None, "its function has ended")
+            question.number = next(self._numbers)
+            self._send(question.encoded())
+            while line := self._receive():
+                answer = msgspec.json.decode(line, type=Answer)
+                if answer.number == question.number:
+                    if answer.error is not None:
+                        raise answer.error.exception()
+                    return answer.value
+        raise lock_lost(hold.kind, hold.name, None, "its worker has ended")
+
+    def _send(self, data: bytes) -> None:
+        # If the parent is dead, the guard ends this process.
+        with suppress(ConnectionError):
+            self._socket.sendall(data)
+
+    def _receive(self) -> bytes:
+        """Return the next message, or b"" if there will be none."""
+        with suppress(ConnectionError):
+            if (line := self._input.readline()).endswith(b"\n"):
+                return line
+        return b""
+
+
+class _Call:
+    """One call of a handler; the counterpart of `FunctionCall`.
+
+    Attributes:
+        give_up: as in `FunctionCall`.
+    """
+
+    give_up: GiveUp | None = None
+
+    def __init__(self, job: ChildJob, hold: ChildHold):
+        self._job, self._hold = job, hold
+        self._pid, self._subprocess_usage = os.getpid(), _subprocess_usage()
+
+    def run(self, worker: AsyncWorker, wait: Callable[[Awaitable[object]], object]) -> Outcome:
+        """Call the handler, and log its error here, where Sentry has its frames and its context."""
+        CALL.set(ref(self))
+        handler = handler_for(worker, self._job)
+        try:
+            try:
+                result = handler(self._job)
+                if inspect.isawaitable(result):
+                    result = wait(result)
+            finally:
+                # The function has forked, and has returned in both processes.
+                if os.getpid() != self._pid:
+                    os._exit(0)
+            check_result(handler, result)
+        except BaseException as error:  # noqa: BLE001 - it is the outcome
+            return self._after_error(handler, error)
+        if self._hold.has_warned:
+            return Outcome()
+        return Outcome(is_complete=True, result=self._stored(result))
+
+    def on_cancelled_wait(self, _: object) -> None:
+        """Do nothing: after an interruption, the job stays reserved until this process has ended with its threads."""
+
+    def _stored(self, result: object) -> object:
+        try:
+            return result_of(result) if self._job.is_kept else None
+        except (TypeError, ValueError, RecursionError) as error:
+            # The work is done, and must not be repeated.
+            LOG.error("%s is done, but its result cannot be stored: %s", self._job, error)
+            return None
+
+    def _after_error(self, handler: Handler[Any], raised: BaseException) -> Outcome:
+        job, interruption = self._job, self._hold.interruption
+        if interruption is not None and interruption.reason != "limit":
+            # For example, the rollback has failed, because the outage has reached the database too.
+            if isinstance(raised, Exception) and not isinstance(raised, LockLost):
+                LOG.warning("%s was interrupted, so its error is not counted", job, exc_info=raised)
+            return Outcome()
+        # The rest needs no other thread, which could wait for a lock that the interruption has left taken.
+        if self.give_up is not None and self._will_count():
+            self.give_up.report()
+            return _failed(self.give_up.error, is_final=True)
+        error = error_of_attempt(handler, raised, interruption)
+        LOG.error("%s failed at attempt %d", job, job.attempt, exc_info=error)
+        return _failed(error, is_final=False)
+
+    def _will_count(self) -> bool:
+        # The signal of a stop can kill a subprocess before it reaches the parent. The wait for that signal
+        # keeps this process busy, so a function without a subprocess does not wait.
+        had_subprocess = _subprocess_usage() != self._subprocess_usage
+        try:
+            return bool(self._hold.ask(WillCount(waits=had_subprocess)))
+        except LockLost:
+            return False
+
+
+def _failed(error: BaseException | None, *, is_final: bool) -> Outcome:
+    stored = failure_of(error)
+    assert stored is not None
+    return Outcome(
+        failure=Failure(stored["type"], stored["message"], traceback_of(error), is_final)
+    )
+
+
+def _subprocess_usage() -> object:
+    """Return a value that changes whenever this process has waited for the end of a subprocess."""
+    return resource.getrusage(resource.RUSAGE_CHILDREN)
+
+
+def _take_stdin() -> socket.socket:
+    """Return the socket to the parent, and give the jobs an empty input instead."""
+    parent = socket.socket(fileno=os.dup(0))
+    # The application may have called `socket.setdefaulttimeout`.
+    parent.settimeout(None)
+    empty = os.open(os.devnull, os.O_RDONLY)
+    os.dup2(empty, 0)
+    os.close(empty)
+    return parent
+
+
+def _prepare_output() -> None:
+    """Make sure that the death of this process loses no printed line, and that a crash prints a traceback."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
+    # The application may have replaced or closed `sys.stderr`.
+    with suppress(AttributeError, OSError, RuntimeError, ValueError):
+        faulthandler.enable()

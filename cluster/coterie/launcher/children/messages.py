@@ -1,0 +1,167 @@
+"""The messages between a worker and its child: one line of JSON each, on a socket that is the child's standard input.
+
+child                          parent
+its version of Coterie    ──►                once, as plain text, so that every version can read it
+◄──  Work
+Started                   ──►
+a Question                ──►                any number of times, one after the other
+◄──  Answer
+Outcome                   ──►
+"""
+
+from __future__ import annotations
+
+import signal
+from typing import Any, TypeAlias
+
+import msgspec
+
+from coterie import errors
+from coterie.client.leases.holds import Interruption
+from coterie.client.leases.lease import Lease
+from coterie.client.rpc.responses import Reservation
+
+# Interrupts a child. Not SIGTERM, which systemd sends to all processes at the start of the grace time.
+INTERRUPT = signal.SIGUSR2
+
+
+class Message(msgspec.Struct, tag=True):
+    """The base of all messages."""
+
+    def encoded(self) -> bytes:
+        """Return the message as it is sent."""
+        return msgspec.json.encode(self) + b"\n"
+
+
+class Status(msgspec.Struct):
+    """The parent's hold of a job.
+
+    Attributes:
+        lease_fields: the attributes of its lease. All processes of a machine have the same clock.
+        why_lost: the message of its `LockLost`, if it is lost.
+    """
+
+    lease_fields: dict[str, Any]
+    why_lost: str | None = None
+    is_exclusive: bool = True
+    interruption: Interruption | None = None
+
+    @property
+    def lease(self) -> Lease:
+        """A copy of the lease."""
+        lease = object.__new__(Lease)
+        vars(lease).update(self.lease_fields)
+        return lease
+
+
+class Work(Message):
+    """A job. Its `body` is JSON text, so that numbers keep all their digits."""
+
+    reservation: Reservation
+    body: bytes
+    status: Status
+
+
+class Started(Message):
+    """The child has the job. If it dies before this message, the job is not the cause."""
+
+
+class Question(Message, kw_only=True):
+    """The base of the child's requests about its job.
+
+    Attributes:
+        number: its `Answer` has the same. An interruption may leave an earlier answer unread.
+        is_signalled: the child has received `INTERRUPT`.
+    """
+
+    number: int = 0
+    is_signalled: bool = False
+
+
+class GetStatus(Question):
+    """Return a `Status`."""
+
+
+class Touch(Question):
+    """Renew the reservation."""
+
+
+class End(Question):
+    """Delete, release or fail the job, and return the body of the response.
+
+    Attributes:
+        operation: the id of the operation.
+        fields: its fields, without the token.
+    """
+
+    operation: str
+    fields: dict[str, Any]
+
+
+class WillCount(Question):
+    """Return whether an error would count as a failure. With `waits`, first wait briefly for a stop."""
+
+    waits: bool
+
+
+class Raised(msgspec.Struct):
+    """An exception of the parent."""
+
+    kind: str
+    args: list[str]
+    attributes: dict[str, Any]
+
+    @classmethod
+    def of(cls, error: Exception) -> Raised:
+        """Describe an exception. One that is not a `CoterieError` becomes a `RuntimeError`."""
+        if isinstance(error, errors.CoterieError):
+            return cls(type(error).__name__, [error.detail], vars(error))
+        return cls("RuntimeError", [str(error)], {})
+
+    def exception(self) -> Exception:
+        """Return the exception."""
+        kind: Any = getattr(errors, self.kind, RuntimeError)
+        # The classes have different constructors.
+        error: Exception = kind.__new__(kind, *self.args)
+        vars(error).update(self.attributes)
+        return error
+
+
+class Answer(Message):
+    """The result of a question, or its error."""
+
+    number: int
+    value: Any = None
+    error: Raised | None = None
+
+
+class Failure(msgspec.Struct):
+    """The error of a function, as the cluster stores it. The child has logged it.
+
+    Attributes:
+        is_final: the job is given up.
+    """
+
+    type: str
+    message: str
+    traceback: str | None
+    is_final: bool
+
+
+class Outcome(Message):
+    """The end of a handler.
+
+    Attributes:
+        is_complete: it has returned, and was not interrupted before.
+        result: its return value as JSON, if the job is kept.
+        failure: its error. None if it is complete, or if a stop or a loss has ended it.
+        is_signalled: as in `Question`.
+    """
+
+    is_complete: bool = False
+    result: Any = None
+    failure: Failure | None = None
+    is_signalled: bool = False
+
+
+FromChild: TypeAlias = Started | GetStatus | Touch | End | WillCount | Outcome

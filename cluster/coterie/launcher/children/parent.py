@@ -1,0 +1,387 @@
+"""The parent's side: start the children of a worker, pass jobs to them, and replace them.
+
+For the worker, a child is a coroutine function that always ends soon after its cancellation. So the rules for
+stops, time limits and losses are the usual ones (`client/workers/supervisor.py`). Two rules are added here:
+
+- A job that was not completed stays reserved until its interrupted or dead child has no process left.
+- A child that was signalled gets no further job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import socket
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from coterie.client.jobs import AsyncJob, end_job, reservation_of
+from coterie.client.leases.held import hold_of
+from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.payloads import FunctionFailed, payload_in
+from coterie.client.rpc.responses import JobMoved
+from coterie.client.workers.attempts import STOP_WAIT_S, will_count
+from coterie.client.workers.service import is_stopped
+from coterie.client.workers.supervisor import Phase, Supervisor
+from coterie.client.workers.worker import AsyncWorker, delegate_jobs, set_concurrency
+from coterie.launcher.children.messages import (
+    INTERRUPT,
+    Answer,
+    End,
+    FromChild,
+    Message,
+    Outcome,
+    Question,
+    Raised,
+    Started,
+    Status,
+    Touch,
+    WillCount,
+    Work,
+)
+from coterie.launcher.processes import Deadlines, Guarded, Stopped, ending_of
+from coterie.version import __version__
+
+# The time between an interruption and SIGKILL. With the grace time, it is less than the 30 s of Kubernetes.
+KILL_AFTER_MS = 3_000
+# After this time, the log reports a child that is not ready yet.
+SLOW_START_S = 60.0
+# Far more than a result or a traceback needs as JSON.
+MESSAGE_BYTES_MAX = 1 << 20
+NEVER = sys.maxsize
+
+_DECODER: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)
+
+
+class Children:
+    """Becomes the handler of a worker, and has one child for each job that the worker may run at the same time.
+
+    Args:
+        words: the command of a child.
+        environ: its environment.
+        folder: its working directory.
+    """
+
+    _supervisor: Supervisor
+
+    def __init__(
+        self, worker: AsyncWorker, words: Sequence[str], environ: Mapping[str, str], folder: Path
+    ):
+        self._worker, self._words, self._environ, self._folder = worker, words, environ, folder
+        self._all: set[_Child] = set()
+        self._busy: set[_Child] = set()
+        # The last one is used first, because its caches are warm.
+        self._idle: list[_Child] = []
+        delegate_jobs(worker, self._run, self._start)
+
+    def _start(self, supervisor: Supervisor, count: int) -> None:
+        self._supervisor = supervisor
+        self._update()
+        for _ in range(count):
+            supervisor.start_task(self._keep_one_child())
+        supervisor.start_task(self._stop_at_end())
+
+    async def _run(self, job: AsyncJob) -> object:
+        while self._idle and not self._idle[-1].is_usable:
+            self._idle.pop()
+        if not self._idle:
+            # A child has died while the worker was waiting for a job for it.
+            self._update()
+            await job.release()
+            return None
+        self._busy.add(child := self._idle.pop())
+        try:
+            return await child.run(job)
+        finally:
+            self._busy.remove(child)
+            if child.is_usable:
+                self._idle.append(child)
+            self._update()
+
+    def _update(self) -> None:
+        """Let the worker reserve jobs only for the children that are ready."""
+        set_concurrency(self._worker, len(self._idle) + len(self._busy))
+
+    async def _keep_one_child(self) -> None:
+        while self._supervisor.phase is Phase.RUNNING:
+            try:
+                child = _Child(self._worker, self._folder)
+            except OSError as error:
+                self._fail(f"a child process cannot start: {error}")
+                return
+            self._all.add(child)
+            ending = await child.live(self._words, self._environ, self._on_ready)
+            self._all.remove(child)
+            if child in self._idle:
+                self._idle.remove(child)
+                self._update()
+                if self._supervisor.phase is Phase.RUNNING:
+                    LOG.warning("an idle child process %s; starting another one", ending)
+            elif child.version is None:
+                # systemd's signal can reach a child during its imports before it reaches this process.
+                await self._supervisor.until(self._is_draining, STOP_WAIT_S)
+                self._fail(
+                    f"a child process {ending} while it imported the application; see its output above"
+                )
+
+    def _on_ready(self, child: _Child) -> None:
+        if child.version == __version__:
+            self._idle.append(child)
+            self._update()
+        else:
+            child.stop()
+            self._fail(
+                f"a new child process has Coterie {child.version}, but its worker has {__version__}; "
+                "restart the worker"
+            )
+
+    def _is_draining(self) -> bool:
+        return self._supervisor.phase >= Phase.DRAINING
+
+    def _fail(self, text: str) -> None:
+        """Take no new job, and let `run` raise an error when the running ones have ended."""
+        supervisor = self._supervisor
+        if not is_stopped(self._worker) and not self._is_draining():
+            if supervisor.attempts:
+                LOG.error("%s. The worker exits when its running jobs have ended", text)
+            supervisor.failure = RuntimeError(text)
+            supervisor.drain()
+
+    async def _stop_at_end(self) -> None:
+        supervisor = self._supervisor
+        # Not when the drain begins: with `--max-jobs`, the last job has no child yet at that moment.
+        await supervisor.until(
+            lambda: (
+                supervisor.phase >= Phase.INTERRUPTING
+                or (self._is_draining() and not supervisor.attempts)
+            )
+        )
+        for child in self._all:
+            child.stop()
+
+
+class _Child:
+    """One child with its guard.
+
+    Attributes:
+        version: its version of Coterie; None until it is ready.
+
+    Raises:
+        OSError: the guard cannot be started.
+    """
+
+    version: str | None = None
+    _writer: asyncio.StreamWriter | None = None
+    _is_stopped = False
+    # How it has ended, when none of its processes is left.
+    _ending: str | None = None
+    _was_killed_by_guard = False
+
+    # The current job.
+    _job: AsyncJob | None = None
+    _has_started = False
+    _outcome: Outcome | None = None
+    _deferred_end: End | None = None
+
+    def __init__(self, worker: AsyncWorker, folder: Path):
+        self._worker = worker
+        self._changed = asyncio.Event()
+        self._socket, theirs = socket.socketpair()
+        # The application may have called `socket.setdefaulttimeout`.
+        theirs.settimeout(None)
+        with theirs, theirs.makefile("rb") as stdin:
+            self._guarded = Guarded(stdin, folder=folder)
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether it may get a job."""
+        return not self._is_stopped and not self._guarded.stopped_processes
+
+    def stop(self) -> None:
+        """Interrupt it, and let the guard kill its processes unless they end in time."""
+        self._is_stopped = True
+        self._guarded.update_deadlines()
+
+    # The process.
+
+    async def live(
+        self, words: Sequence[str], environ: Mapping[str, str], on_ready: Callable[[_Child], None]
+    ) -> str:
+        """Run the process, and return how it has ended, when all processes that it has started have ended too."""
+        reader, writer = await asyncio.open_unix_connection(
+            sock=self._socket, limit=MESSAGE_BYTES_MAX
+        )
+        self._writer = writer
+        listening = asyncio.create_task(self._listen(reader, on_ready))
+        slow_start = asyncio.get_running_loop().call_later(SLOW_START_S, self._warn_if_not_ready)
+        try:
+            ending = await self._run_guarded(words, environ)
+            self._is_stopped = True
+            # If the guard was killed, a process may have escaped with the other end of the socket.
+            with suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RD)
+            # The outcome of the job may be unread, for example because this process was frozen.
+            await listening
+        finally:
+            slow_start.cancel()
+            writer.close()
+        self._ending = ending
+        self._changed.set()
+        return ending
+
+    async def _run_guarded(self, words: Sequence[str], environ: Mapping[str, str]) -> str:
+        try:
+            with self._guarded:
+                code = await self._guarded.run(
+                    words,
+                    environ,
+                    deadlines=self._deadlines,
+                    log=LOG.debug,
+                    interruption=(INTERRUPT, KILL_AFTER_MS),
+                )
+        except Stopped:
+            self._was_killed_by_guard = bool(self._guarded.stopped_processes)
+            return "was stopped" if self._was_killed_by_guard else "was killed with its guard"
+        except OSError as error:
+            return f"failed ({error})"
+        return ending_of(code) + (", perhaps for lack of memory" if code == -signal.SIGKILL else "")
+
+    def _warn_if_not_ready(self) -> None:
+        if self.version is None:
+            text = "a child process still imports the application after %gs, and gets no job until then"
+            LOG.warning(text, SLOW_START_S)
+
+    def _deadlines(self) -> Deadlines:
+        signal_at_ms = kill_at_ms = NEVER
+        if self._job is not None and (hold := hold_of(self._job)).grant is not None:
+            kill_at_ms = hold.lease.lost_at_ms
+            # As late as possible, because a renewal may still succeed.
+            signal_at_ms = max(hold.lease.grace_at_ms, kill_at_ms - KILL_AFTER_MS)
+        return 0 if self._is_stopped else signal_at_ms, kill_at_ms
+
+    # A job.
+
+    async def run(self, job: AsyncJob) -> object:
+        """Pass a job to the child, and end as a handler would: return its result, or raise its error."""
+        self._job, self._has_started, self._outcome, self._deferred_end = job, False, None, None
+        try:
+            # First, so that the guard knows the lease even if this process freezes now.
+            self._guarded.update_deadlines()
+            reservation, body = reservation_of(job)
+            self._send(Work(reservation=reservation, body=body, status=_status_of(job)))
+            await self._until(lambda: self._outcome is not None or self._ending is not None)
+            if self._outcome is not None and self._outcome.is_complete and not self._deferred_end:
+                return payload_in(self._outcome.result)
+            if not self.is_usable:
+                await self._until(lambda: self._ending is not None)
+            await self._end_incomplete(job)
+            return None
+        finally:
+            self._job = None
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            self._changed.clear()
+            try:
+                await self._changed.wait()
+            except asyncio.CancelledError:
+                self.stop()
+
+    async def _end_incomplete(self, job: AsyncJob) -> None:
+        """End a job whose function has not completed, or tell the worker how to end it.
+
+        Raises:
+            FunctionFailed: the function has raised an error, or its process has died.
+        """
+        hold, outcome = hold_of(job), self._outcome
+        if self._deferred_end is not None:
+            await end_job(job, self._deferred_end.operation, self._deferred_end.fields)
+        elif not self._has_started:
+            await job.release()
+        elif outcome is not None and (failure := outcome.failure) is not None:
+            error = FunctionFailed(failure.type, failure.message, failure.traceback, is_logged=True)
+            if not failure.is_final:
+                raise error
+            await job.fail(error=error)
+        elif outcome is not None:
+            hold.has_warned = True
+        elif self._was_killed_by_guard:
+            self._note_signal(job)
+            LOG.warning("%s did not end after its interruption, so its process was killed", job)
+            hold.has_warned = True
+        else:
+            raise FunctionFailed("ChildProcessError", f"the process of the job {self._ending}")
+
+    def _note_signal(self, job: AsyncJob) -> None:
+        """Interrupt the hold, if the child got its signal from a deadline of the guard or from another process."""
+        self.stop()
+        hold_of(job).interrupt("loss", "it was not renewed in time, or its process got SIGUSR2")
+
+    # Messages.
+
+    async def _listen(
+        self, reader: asyncio.StreamReader, on_ready: Callable[[_Child], None]
+    ) -> None:
+        try:
+            if version := await reader.readline():
+                self.version = version.decode().strip()
+                on_ready(self)
+            while self.version == __version__ and (line := await reader.readline()):
+                message = _DECODER.decode(line)
+                if self._job is not None:
+                    await self._handle(self._job, message)
+        except (OSError, RecursionError, ValueError) as error:
+            # For example, the child has died in the middle of a message.
+            LOG.debug("cannot read from a child process: %s", error)
+        finally:
+            self.stop()
+
+    async def _handle(self, job: AsyncJob, message: FromChild) -> None:
+        if isinstance(message, Started):
+            self._has_started = True
+        elif isinstance(message, Outcome):
+            self._outcome = message
+            self._changed.set()
+            if message.is_signalled:
+                self.stop()
+        else:
+            if message.is_signalled:
+                self._note_signal(job)
+            try:
+                answer = Answer(number=message.number, value=await self._answer(job, message))
+            except Exception as error:  # noqa: BLE001 - the function gets it
+                answer = Answer(number=message.number, error=Raised.of(error))
+            self._send(answer)
+
+    async def _answer(self, job: AsyncJob, question: Question) -> Any:
+        match question:
+            case Touch():
+                return await job.touch()
+            case WillCount():
+                return await will_count(self._worker, job, waits=question.waits)
+            case End() if hold_of(job).interruption is None:
+                return await end_job(job, question.operation, question.fields)
+            case End():
+                # Another worker would get the job, or the next one of its group, beside the subprocesses of this one.
+                self._deferred_end = question
+                return JobMoved(job=job.id, tube=job.tube, state="reserved", ready_in_ms=0)
+        return _status_of(job)
+
+    def _send(self, message: Message) -> None:
+        if self._writer is not None and not self._writer.is_closing():
+            self._writer.write(message.encoded())
+
+
+def _status_of(job: AsyncJob) -> Status:
+    hold = hold_of(job)
+    return Status(
+        lease_fields=vars(hold.lease),
+        why_lost=None if hold.state in {"held", "grace"} else hold.loss().detail,
+        is_exclusive=hold.is_exclusive,
+        interruption=hold.interruption,
+    )

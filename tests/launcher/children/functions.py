@@ -1,0 +1,311 @@
+"""The functions of the tests, for an app and for Django. `project.py` copies this file into the folder of a worker.
+
+A function writes its steps into the file `events`, and waits for a file that the test creates.
+"""
+
+import _thread
+import asyncio
+import ctypes
+import logging
+import os
+import random
+import signal
+import socket
+import subprocess
+import threading
+import time
+from concurrent import futures
+from decimal import Decimal
+from functools import partial, wraps
+from pathlib import Path
+
+import coterie
+
+JOBS = []
+# Ignores SIGTERM, and prints a line when it does.
+STUBBORN = ("sh", "-c", "trap '' TERM; echo; exec sleep 600")
+
+
+def job(function):
+    JOBS.append(function)
+    return function
+
+
+def note(event, pid=None):
+    with Path("events").open("a") as file:
+        file.write(f"{event} {pid or os.getpid()}\n")
+
+
+def wait_for(name):
+    while not Path(name).exists():
+        time.sleep(0.01)
+
+
+def start_stubborn_subprocesses():
+    for is_daemon in (False, True):
+        process = subprocess.Popen(STUBBORN, stdout=subprocess.PIPE, start_new_session=is_daemon)
+        process.stdout.readline()
+        note("subprocess", process.pid)
+    note("started")
+
+
+@job
+def healthy(value=None):
+    note("healthy")
+    return value
+
+
+@job
+def gated():
+    note("started")
+    wait_for("gate")
+    note("finished")
+
+
+@job
+def fails():
+    note("started")
+    print("before the error")
+    raise KeyError("bolts")
+
+
+@job
+def logs():
+    logger = logging.getLogger("noise")
+    logger.propagate, logger.handlers = False, [logging.FileHandler(os.devnull)]
+    while True:
+        logger.warning("a line")
+        logger.setLevel(logging.INFO)  # Takes the lock of the whole module.
+
+
+@job
+def swallows():
+    try:
+        note("started")
+        wait_for("gate")
+    except:  # noqa: E722 - the mistake of the test
+        note("swallowed")
+
+
+@job
+async def swallows_async():
+    try:
+        note("started")
+        await asyncio.Event().wait()
+    except:  # noqa: E722 - the mistake of the test
+        note("swallowed")
+
+
+@job
+async def swallows_while_blocking():
+    swallows()
+
+
+@job
+def replaces_the_exception():
+    try:
+        note("started")
+        wait_for("gate")
+    finally:
+        raise OSError("the rollback has failed")
+
+
+@job
+async def blocks_its_loop():
+    gated()
+
+
+@job
+def holds_the_gil():
+    with Path("pipe").open("rb") as pipe:
+        note("started")
+        # Unlike CDLL, this does not release the GIL.
+        ctypes.PyDLL(None).read(pipe.fileno(), ctypes.create_string_buffer(1), 1)
+
+
+@job
+def holds_the_gil_for(seconds):
+    ctypes.PyDLL(None).sleep(seconds)
+
+
+@job
+def receives():
+    silent, _peer = socket.socketpair()
+    try:
+        silent.recv(1)
+    finally:
+        note("rolled back")
+
+
+@job
+def loops_in_c():
+    note("started")
+    sum(range(10**18))
+
+
+@job
+def has_subprocesses(then="wait"):
+    start_stubborn_subprocesses()
+    if then == "exit":
+        os._exit(3)
+    if then == "wait":
+        wait_for("gate")
+
+
+@job
+def runs_a_subprocess():
+    script = "echo subprocess $$ >> events; until [ -e gate ]; do sleep 0.05; done"
+    try:
+        subprocess.run(["sh", "-c", script], check=True)
+    finally:
+        note("ended")
+
+
+@job
+def dies(how):
+    note("dying")
+    if how == "SIGSEGV":
+        ctypes.string_at(0)
+    if how == "SIGKILL":
+        os.kill(os.getpid(), signal.SIGKILL)
+    os._exit(3)
+
+
+@job
+def uses_its_process():
+    rang = threading.Event()
+    signal.signal(signal.SIGALRM, lambda *_: rang.set())
+    signal.setitimer(signal.ITIMER_REAL, 0.001)
+    while not rang.is_set():
+        time.sleep(0.001)
+    with futures.ProcessPoolExecutor(2) as pool:
+        total = sum(pool.map(abs, [-1, -2]))
+    client = coterie.Client()
+    with client, client.lock("inside"):
+        client.tube("other").put("from a job")
+    if os.fork() == 0:
+        return "from the fork"
+    os.wait()
+    return asyncio.run(asyncio.sleep(0, total))
+
+
+class SignalAtReturn:
+    """As a local variable, it lets the signal arrive between the function's return and the next line of its caller."""
+
+    __del__ = staticmethod(partial(_thread.interrupt_main, signal.SIGUSR2))
+
+
+@job
+def returns_just_in_time():
+    note("started")
+    _last = SignalAtReturn()
+
+
+@job
+async def returns_just_in_time_async():
+    note("started")
+    _last = SignalAtReturn()
+
+
+@job
+def reads_its_input():
+    return os.read(0, 1).decode()
+
+
+# For the random signals.
+
+
+@job
+def step(number, group):
+    """Work for about as long as the time limit. Until all its processes have ended, a run holds the lock of its group."""
+    import fcntl  # Not on Windows.
+
+    rng = random.Random()
+    run = f"{number}:{rng.getrandbits(48)}"
+    lock = os.open(f"{group}.lock", os.O_WRONLY | os.O_CREAT)
+    try:
+        note(f"started:{run}:{time.time()}")
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            note(f"overlapped:{run}:{time.time()}")
+        length_s = rng.uniform(0, 1.2) * float(os.environ["LIMIT"].removesuffix("s"))
+        if rng.random() < 0.2:
+            words = ["sh", "-c", f"trap '' TERM; sleep {length_s:f}; true"]
+            subprocess.run(words, pass_fds=[lock], start_new_session=rng.random() < 0.5, check=True)
+        else:
+            time.sleep(length_s)
+        os.close(lock)
+        note(f"completed:{run}:{time.time()}")
+    except BaseException as error:
+        # This can follow "completed": the exception was still raised inside the function.
+        note(f"interrupted:{run}:{time.time()}")
+        if isinstance(error, Exception) or rng.random() < 0.5:
+            raise
+
+
+# Only for an app.
+
+
+def current_job():
+    from shop import app
+
+    return app.current_job()
+
+
+def plain_decorator(function):
+    return wraps(function)(lambda: function())
+
+
+@job
+@plain_decorator
+async def is_decorated():
+    return await asyncio.sleep(0, "awaited")
+
+
+@job
+def inspects(price: Decimal):
+    found = current_job()
+    found.touch()
+    found.ensure_held()
+    assert isinstance(found, coterie.Job) and found.is_exclusive and found.left_ms > 0
+    assert found.lease.ttl_ms == 60_000 and found.due_at == found.created_at
+    return [found.token, found.state, found.attempt, found.key, str(price)]
+
+
+@job
+async def inspects_async():
+    found = current_job()
+    await found.touch()
+    assert isinstance(found, coterie.AsyncJob)
+    await found.done("early")
+    assert found.state == "free"
+
+
+@job
+def ends_its_job(how):
+    found = current_job()
+    try:
+        found.release(at="no date")
+    except coterie.errors.BadRequest as error:
+        note(error.code)
+    moved = found.fail(error=KeyError("bolts")) if how == "fail" else found.release(delay="1h")
+    note(moved.state)
+
+
+@job
+def gives_up_when_interrupted():
+    try:
+        has_subprocesses()
+    finally:
+        current_job().fail(error=KeyError("bolts"))
+
+
+@job
+async def leaves_a_task():
+    async def background():
+        while not Path("gate").exists():
+            await asyncio.sleep(0.01)
+        note("background")
+
+    JOBS.append(asyncio.create_task(background()))

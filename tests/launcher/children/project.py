@@ -1,0 +1,193 @@
+"""An app or a Django project with the functions of `functions.py`, and its workers in real processes."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+import uuid
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Self
+
+from coterie import Client
+from coterie.client.rpc.responses import JobView
+from coterie.launcher import guard
+from tests.cli.running import MARK, clean_environ, kill_all
+from tests.django.working import until
+from tests.polling import DEADLINE_S
+
+KINDS = ("app", "django")
+
+# The parent and each child import this.
+START = """
+import os, pathlib
+from coterie.launcher import children
+if hasattr(children, "parent"):  # Not on Windows.
+    children.parent.KILL_AFTER_MS = int(os.environ["KILL_AFTER_MS"])
+exec(pathlib.Path("at_import.py").read_text())
+import functions
+LIMIT = os.environ.get("LIMIT")
+"""
+APP = f"""{START}
+import coterie
+app = coterie.App("default")
+for each in functions.JOBS:
+    app.job(max_run_time=None if each is functions.healthy else LIMIT)(each)
+"""
+TASKS = f"""{START}
+from coterie.django.compat import signals, tasks
+for each in functions.JOBS:
+    globals()[each.__name__] = tasks.task(each)
+signals.task_finished.connect(lambda task_result, **_: functions.note(task_result.status), weak=False)
+"""
+SETTINGS = """
+import os
+SECRET_KEY = "secret"
+INSTALLED_APPS = ["coterie.django"]
+OPTIONS = {
+    "MODULES": ["shop"],
+    "ENQUEUE_ON_COMMIT": False,
+    "RETRIES": int(os.environ.get("RETRIES", 0)),
+    "TIME_LIMIT": os.environ.get("LIMIT"),
+    "PER_TASK": {"functions.healthy": {"TIME_LIMIT": "1h"}},
+}
+TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend", "OPTIONS": OPTIONS}}
+"""
+MANAGE = """
+from django.core.management import execute_from_command_line
+if __name__ == "__main__":
+    execute_from_command_line()
+"""
+
+
+class Project:
+    """All processes of its workers are killed at the end of its `with` block.
+
+    Attributes:
+        variables: the environment of the next worker.
+    """
+
+    def __init__(self, kind: str, folder: Path, client: Client, urls: Sequence[str]):
+        self.kind, self.folder, self.tube = kind, folder, client.tube("default")
+        self._workers: list[subprocess.Popen[bytes]] = []
+        self.variables = clean_environ(
+            COTERIE_ENDPOINTS=",".join(urls),
+            DJANGO_SETTINGS_MODULE="settings",
+            # Time for the clean-up of a function on a slow machine. Tests of the kill set less.
+            KILL_AFTER_MS="50000",
+            **{MARK: uuid.uuid4().hex},
+        )
+        self.variables.pop("PYTHONUNBUFFERED", None)
+        shutil.copy(Path(__file__).with_name("functions.py"), folder)
+        files = {"shop.py": APP if kind == "app" else TASKS, "settings.py": SETTINGS}
+        empty = dict.fromkeys(("events", "log", "at_import.py"), "")
+        for name, text in (files | empty | {"manage.py": MANAGE}).items():
+            (folder / name).write_text(text)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        kill_all(self.variables[MARK])
+        for worker in self._workers:
+            worker.kill()
+            worker.wait()
+        print(self.log[-20_000:])
+
+    def start(self, *options: str, **variables: str) -> subprocess.Popen[bytes]:
+        """Start a worker in its own process group. The options are those of `coterie worker`."""
+        words = ["-m", "coterie", "worker", "shop:app", *options]
+        if self.kind == "django":
+            names = {"--burst": "--batch", "--max-jobs": "--max-tasks"}
+            words = ["manage.py", "coterie_worker", *(names.get(each, each) for each in options)]
+        with (self.folder / "log").open("ab") as log:
+            worker = subprocess.Popen(
+                [sys.executable, *words],
+                cwd=self.folder,
+                env=self.variables | variables,
+                stdout=log,
+                stderr=log,
+                process_group=0,
+            )
+        self._workers.append(worker)
+        return worker
+
+    def burst(self, *options: str, **variables: str) -> None:
+        """Run the jobs that are ready."""
+        self.check_exit(self.start("--burst", *options, **variables))
+
+    def check_exit(self, worker: subprocess.Popen[bytes], code: int = 0) -> None:
+        """Wait for the only worker, which must leave no process."""
+        assert worker.wait(DEADLINE_S) == code
+        assert self.processes() == []
+
+    def put(self, function: str, arguments: dict[str, Any] | None = None, **options: Any) -> int:
+        """Put a job, and return its id."""
+        body = arguments or {}
+        if self.kind == "django":
+            body = {"task": f"functions.{function}", "kwargs": body}
+        return self.tube.put(body, name=function, **({"keep": "1h"} | options)).job
+
+    def result(self, job: int) -> Any:
+        """Return the return value of a job that is done."""
+        view = self.tube.job(job)
+        assert view.state == "done", view
+        return view.result if self.kind == "app" else view.result["value"]
+
+    def until_free(self, job: int) -> JobView:
+        """Return a job as soon as an attempt has ended."""
+        until(lambda: (view := self.tube.job(job)).attempts and view.state != "reserved")
+        return self.tube.job(job)
+
+    def events(self) -> list[tuple[str, int]]:
+        """Return the events of the functions, each with its process id."""
+        *lines, _ = (self.folder / "events").read_text().split("\n")
+        return [(line.rpartition(" ")[0], int(line.rpartition(" ")[2])) for line in lines]
+
+    def pids(self, event: str, count: int = 0) -> list[int]:
+        """Return the process id for each event with this name, when there are at least `count`."""
+
+        def found() -> list[int]:
+            return [pid for name, pid in self.events() if name == event]
+
+        until(lambda: len(found()) >= count)
+        return found()
+
+    def open_gate(self) -> None:
+        (self.folder / "gate").touch()
+
+    def at_import(self, code: str) -> None:
+        """Let all processes that start from now on run this code."""
+        (self.folder / "at_import.py").write_text(code)
+
+    @property
+    def log(self) -> str:
+        """The output of all workers."""
+        return (self.folder / "log").read_text()
+
+    def processes(self) -> list[guard.Process]:
+        """Return the processes that are alive, of all workers."""
+        mark, found = f"{MARK}={self.variables[MARK]}".encode(), []
+        for each in guard.processes():
+            with suppress(OSError):
+                if mark in Path(f"/proc/{each.pid}/environ").read_bytes():
+                    found.append(each)
+        return found
+
+    def children(self, worker: subprocess.Popen[bytes]) -> list[int]:
+        """Return the process ids of the children of a worker, which are those of its guards."""
+        found = self.processes()
+        guards = {each.pid for each in found if each.parent == worker.pid}
+        return [each.pid for each in found if each.parent in guards and each.group == each.pid]
+
+    def are_dead(self, pids: Sequence[int]) -> bool:
+        return {each.pid for each in self.processes()}.isdisjoint(pids)
+
+
+def send(pid: int, number: int) -> None:
+    """Send a signal to a process, unless it has ended."""
+    with suppress(ProcessLookupError):
+        os.kill(pid, number)

@@ -1,0 +1,157 @@
+"""Whatever a function does, its worker and the other jobs continue."""
+
+from __future__ import annotations
+
+import os
+import signal
+from decimal import Decimal
+
+import pytest
+
+from coterie.testing import VirtualCluster
+from tests.django.working import until
+from tests.launcher.children.project import Project
+
+only_app = pytest.mark.parametrize("project", ["app"], indirect=True)
+only_django = pytest.mark.parametrize("project", ["django"], indirect=True)
+
+
+def test_functions_that_log_reach_their_limit_and_the_worker_continues(project: Project) -> None:
+    jobs = [project.put("logs") for _ in range(4)]
+    last = project.put("healthy", {"value": 7})
+    project.burst("--concurrency", "2", LIMIT="200ms")
+    assert [project.tube.job(each).last_error.type for each in jobs] == ["TimeoutError"] * 4
+    assert "was killed" not in project.log, "a child has waited for the lock of `logging`"
+    assert project.result(last) == 7
+
+
+def test_a_call_that_blocks_is_interrupted_at_its_line(project: Project) -> None:
+    job, last = project.put("receives"), project.put("healthy")
+    project.burst(LIMIT="2s")
+    view = project.tube.job(job)
+    assert (view.failures, view.last_error.type) == (1, "TimeoutError")
+    assert view.state == {"app": "retrying", "django": "failed"}[project.kind]
+    assert "silent.recv(1)" in view.traceback
+    assert project.tube.job(last).state == "done"
+    assert project.pids("rolled back", 1) != project.pids("healthy"), "the child was reused"
+
+
+def test_a_loop_in_c_is_killed_after_its_limit(project: Project, coterie: VirtualCluster) -> None:
+    job = project.put("loops_in_c", max_failures=1 if project.kind == "app" else 25)
+    project.start(LIMIT="2s", KILL_AFTER_MS="100")
+    assert project.until_free(job).last_error.type == "TimeoutError"
+    assert project.are_dead(project.pids("started"))
+    assert "so its process was killed" in project.log
+    # Django's task has no retry. The next child only sends the signal.
+    coterie.advance("2s")
+    until(lambda: project.tube.job(job).state == "failed")
+    assert len(project.pids("started")) == 1
+    assert len(project.pids("FAILED")) == (project.kind == "django")
+
+
+def test_functions_that_block_do_not_stop_the_renewals(
+    project: Project, coterie: VirtualCluster
+) -> None:
+    os.mkfifo(project.folder / "pipe")
+    jobs = [project.put(name) for name in ("blocks_its_loop", "blocks_its_loop", "holds_the_gil")]
+    with (project.folder / "pipe").open("r+b", buffering=0) as pipe:
+        project.start("--concurrency", "3")
+        # Three processes, so they can also compute on three cores.
+        assert len(set(project.pids("started", 3))) == 3
+        coterie.advance("40s")
+        until(lambda: all(project.tube.job(each).time_left_ms == 60_000 for each in jobs))
+        coterie.advance("40s")
+        project.open_gate()
+        pipe.write(b"x")
+        views = [project.until_free(each) for each in jobs]
+    assert [(each.state, each.attempts) for each in views] == [("done", 1)] * 3
+
+
+def test_a_child_that_dies_fails_only_its_own_job(
+    project: Project, coterie: VirtualCluster
+) -> None:
+    others = [project.put("gated") for _ in range(2)]
+    worker = project.start("--concurrency", "3")
+    project.pids("started", 2)
+    endings = {
+        "SIGSEGV": "killed by SIGSEGV",
+        "SIGKILL": "killed by SIGKILL",
+        "exit": "exit code 3",
+    }
+    for how, text in endings.items():
+        view = project.until_free(project.put("dies", {"how": how}))
+        assert (view.state, view.failures, view.time_left_ms > 0) == ("retrying", 1, True)
+        assert (view.last_error.type, text in view.last_error.message) == (
+            "ChildProcessError",
+            True,
+        )
+    assert " in dies" in project.log, "the crash has printed no traceback"
+    # Django's task runs again, although it has no retry.
+    coterie.advance("2s")
+    project.pids("dying", 4)
+    project.open_gate()
+    assert [project.until_free(each).state for each in others] == ["done"] * 2
+    assert (len(project.pids("started")), worker.poll()) == (2, None)
+
+
+def test_a_function_can_use_its_process(project: Project, coterie: VirtualCluster) -> None:
+    jobs = [project.put(name) for name in ("uses_its_process", "reads_its_input", "healthy")]
+    project.burst()
+    assert [project.result(each) for each in jobs] == [3, "", None]
+    assert coterie.client().tube("other").show().ready == 1
+
+
+def test_an_error_is_stored_and_logged_once_and_its_child_is_reused(project: Project) -> None:
+    job = project.put("fails")
+    project.put("healthy")
+    project.burst()
+    view = project.tube.job(job)
+    assert (view.failures, view.last_error.type, view.last_error.message) == (
+        1,
+        "KeyError",
+        "'bolts'",
+    )
+    assert 'raise KeyError("bolts")' in view.traceback
+    assert "coterie/" not in view.traceback
+    assert (project.log.count("Traceback"), "before the error" in project.log) == (1, True)
+    assert project.pids("started") == project.pids("healthy")
+
+
+@only_django
+def test_tasks_that_fail_do_not_wait_for_a_stop(project: Project) -> None:
+    """Each wait would keep a child from its next task."""
+    project.at_import("from coterie.client.workers import attempts; attempts.STOP_WAIT_S = 3_600")
+    job = project.put("fails")
+    project.burst()
+    assert project.tube.job(job).state == "failed"
+    assert project.pids("FAILED") == project.pids("started")
+
+
+@only_app
+def test_a_function_has_its_job(project: Project) -> None:
+    # As a float, this number would lose digits.
+    price = Decimal("0.12345678901234567890123")
+    plain = project.put("inspects", {"price": str(price)}, key="k")
+    coroutine, decorated = project.put("inspects_async"), project.put("is_decorated")
+    failed, released = (project.put("ends_its_job", {"how": each}) for each in ("fail", "release"))
+    project.burst()
+    token, *rest = project.result(plain)
+    assert (token > 0, rest) == (True, ["held", 1, "k", str(price)])
+    assert (project.result(coroutine), project.result(decorated)) == ("early", "awaited")
+    assert project.tube.job(failed).last_error.type == "KeyError"
+    assert project.tube.job(released).time_left_ms == 3_600_000
+    names = [name for name, _ in project.events()]
+    assert names == ["bad_request", "failed", "bad_request", "delayed"]
+    assert "Traceback" not in project.log
+
+
+@only_app
+def test_the_event_loop_of_a_child_runs_between_its_jobs(project: Project) -> None:
+    """Otherwise, the sessions and connections of an `AsyncClient` would expire."""
+    worker = project.start()
+    project.until_free(project.put("leaves_a_task"))
+    project.open_gate()
+    project.pids("background", 1)
+    worker.send_signal(signal.SIGTERM)
+    project.check_exit(worker)
+    assert "Traceback" not in project.log

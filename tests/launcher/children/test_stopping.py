@@ -1,0 +1,147 @@
+"""An interrupted job is not done, a completed one is, and neither is free while its processes live."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+
+from coterie.client.rpc import operations
+from coterie.testing import VirtualCluster
+from tests.django.working import until
+from tests.launcher.children.project import Project, send
+
+# The outcome.
+
+
+def test_a_function_that_swallows_its_interruption_is_not_done(project: Project) -> None:
+    names = "swallows", "swallows_async", "swallows_while_blocking", "replaces_the_exception"
+    jobs = [project.put(name) for name in names]
+    worker = project.start("--concurrency", "4", "--grace", "0s")
+    project.pids("started", 4)
+    worker.terminate()
+    project.check_exit(worker)
+    views = map(project.tube.job, jobs)
+    assert [(each.state, each.failures) for each in views] == [("ready", 0)] * 4
+    assert [name for name, _ in project.events()[4:]] == ["swallowed"] * 3
+
+
+def test_a_function_that_swallows_its_time_limit_has_failed(project: Project) -> None:
+    jobs = [project.put(name) for name in ("swallows", "swallows_async")]
+    project.burst("--concurrency", "2", LIMIT="500ms")
+    assert [project.tube.job(each).last_error.type for each in jobs] == ["TimeoutError"] * 2
+    assert project.pids("SUCCESSFUL") == []
+
+
+def test_a_function_that_has_returned_is_done_although_the_signal_arrives_at_once(
+    project: Project,
+) -> None:
+    jobs = [project.put(name) for name in ("returns_just_in_time", "returns_just_in_time_async")]
+    project.burst()
+    views = map(project.tube.job, jobs)
+    assert [(each.state, each.attempts) for each in views] == [("done", 1)] * 2
+    first, second = project.pids("started")
+    assert first != second, "a signalled child was reused"
+
+
+def test_a_function_that_has_returned_is_done_after_a_loss(project: Project) -> None:
+    """The lease ends by the worker's clock, but cluster time stands still, so the token is valid."""
+    job = project.put("gated", ttr="5s")
+    worker = project.start()
+    [child] = project.pids("started", 1)
+    worker.send_signal(signal.SIGSTOP)
+    project.open_gate()
+    until(lambda: project.are_dead([child]))
+    # On a very slow machine, the guard was faster than the function.
+    has_returned = bool(project.pids("finished"))
+    worker.send_signal(signal.SIGCONT)
+    if has_returned:
+        view = project.until_free(job)
+        assert (view.state, view.attempts) == ("done", 1)
+
+
+def test_a_lost_job_is_interrupted_and_its_worker_continues(
+    project: Project, coterie: VirtualCluster
+) -> None:
+    job = project.put("swallows")
+    project.start()
+    [child] = project.pids("started", 1)
+    coterie.client().call(operations.fail_job(job, force=True))
+    assert project.until_free(project.put("healthy")).state == "done"
+    assert (project.pids("swallowed"), project.are_dead([child])) == ([child], True)
+    assert project.tube.job(job).state == "failed"
+
+
+# Subprocesses.
+
+
+@pytest.mark.parametrize("cause", ["stop", "limit", "exit", "kill"])
+def test_a_job_is_free_only_when_its_subprocesses_are_dead(project: Project, cause: str) -> None:
+    job = project.put("has_subprocesses", {"then": "exit" if cause == "exit" else "wait"})
+    limit = {"LIMIT": "3s"} if cause == "limit" else {}
+    worker = project.start("--grace", "0s", KILL_AFTER_MS="1000", **limit)
+    [child] = project.pids("started", 1)
+    if cause == "stop":
+        worker.terminate()
+    elif cause == "kill":
+        os.kill(child, signal.SIGKILL)
+    view = project.until_free(job)
+    assert project.are_dead([child, *project.pids("subprocess", 2)])
+    assert view.failures == (cause != "stop")
+
+
+@pytest.mark.parametrize("project", ["app"], indirect=True)
+def test_an_interrupted_function_cannot_free_its_job_early(project: Project) -> None:
+    job = project.put("gives_up_when_interrupted")
+    worker = project.start("--grace", "0s", KILL_AFTER_MS="3000")
+    project.pids("started", 1)
+    worker.terminate()
+    view = project.until_free(job)
+    assert project.are_dead(project.pids("subprocess", 2))
+    assert (view.state, view.last_error.type) == ("failed", "KeyError")
+
+
+def test_a_subprocess_that_a_function_leaves_behind_ends_with_the_worker(project: Project) -> None:
+    job = project.put("has_subprocesses", {"then": "return"})
+    project.burst(KILL_AFTER_MS="100")
+    assert project.tube.job(job).state == "done"
+
+
+@pytest.mark.parametrize(
+    ("number", "ttr"), [(signal.SIGKILL, "1h"), (signal.SIGSTOP, "5s")], ids=["dead", "frozen"]
+)
+def test_the_guard_ends_a_job_without_its_parent(project: Project, number: int, ttr: str) -> None:
+    """`test_random_signals.py` shows on a real clock that this happens before the job is free."""
+    project.put("has_subprocesses", ttr=ttr)
+    worker = project.start("--concurrency", "2", KILL_AFTER_MS="100")
+    [child] = project.pids("started", 1)
+    worker.send_signal(number)
+    until(lambda: project.are_dead([child, *project.pids("subprocess", 2)]))
+    worker.kill()
+    until(lambda: not project.processes())
+
+
+# Signals for all processes.
+
+
+@pytest.mark.parametrize("sender", ["terminal", "systemd"])
+def test_a_running_job_finishes_after_a_signal(project: Project, sender: str) -> None:
+    jobs = [project.put("gated"), project.put("runs_a_subprocess")]
+    worker = project.start("--concurrency", "2", "--grace", "1h")
+    project.pids("started", 1)
+    project.pids("subprocess", 1)
+    if sender == "terminal":
+        os.killpg(worker.pid, signal.SIGINT)
+    else:
+        worker.terminate()
+        for each in project.processes():
+            if each.pid != worker.pid:
+                send(each.pid, signal.SIGTERM)
+        project.until_free(jobs[1])
+    project.open_gate()
+    project.check_exit(worker)
+    views = [project.tube.job(each) for each in jobs]
+    # Ctrl-C does not reach the subprocess. systemd's signal kills it, which is not the fault of its job.
+    states = ["done", "done" if sender == "terminal" else "ready"]
+    assert [(each.state, each.failures) for each in views] == [(each, 0) for each in states]
