@@ -10,6 +10,7 @@ import socket
 import subprocess
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
@@ -60,6 +61,28 @@ def end(process: subprocess.Popen[bytes], timeout_s: float = 10.0) -> None:
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()
+
+
+def tree(pid: int) -> list[int]:
+    """Return the ids of a process and all its descendants."""
+    children: dict[int, list[int]] = {}
+    for name in sorted(filter(str.isdigit, os.listdir("/proc"))):  # noqa: PTH208 - only the names
+        with suppress(FileNotFoundError, ProcessLookupError):
+            parent = Path(f"/proc/{name}/stat").read_bytes().rpartition(b")")[2].split()[1]
+            children.setdefault(int(parent), []).append(int(name))
+    found = [pid]
+    for each in found:
+        found += children.get(each, ())
+    return found
+
+
+def end_tree(process: subprocess.Popen[bytes]) -> None:
+    """End a child as `end` does, and then kill any descendants that it has left running."""
+    descendants = tree(process.pid)[1:]
+    end(process)
+    for pid in descendants:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
 
 
 def free_ports(count: int, rng: random.Random) -> list[int]:

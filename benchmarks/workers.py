@@ -1,7 +1,8 @@
-"""Jobs per second through one worker process, and puts from one producer: Coterie, Dramatiq, BullMQ and RabbitMQ.
+"""Jobs per second through one worker, and puts from one producer: Coterie, Dramatiq, Celery, BullMQ and RabbitMQ.
 
 Each measurement starts `python -m benchmarks.workers PLAN`, `node/worker.cjs` or `go/worker`. A worker fills a new
 queue, and then works it off. The process prints a line after the warm-up, and another one after the last job or request.
+For the commands `coterie worker` and `celery worker`, see `benchmarks.pools`.
 """
 
 # ruff: noqa: PLC0415 - each measurement imports only its own client
@@ -17,13 +18,14 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
 
-from benchmarks import figures, processes, programs
+from benchmarks import figures, pools, processes, programs
 from benchmarks.contenders import LOCAL, OTHER_CHECKOUT, Conditions, Contender, Coterie, Redis
 from benchmarks.programs import REPOSITORY
 from benchmarks.rabbitmq import RabbitMQ
@@ -59,6 +61,7 @@ class Peer(NamedTuple):
 
 
 DRAMATIQ = Peer("Dramatiq, synced Redis", SyncedRedis, "dramatiq")
+CELERY = Peer("Celery, synced Redis", SyncedRedis, "celery")
 BULLMQ = Peer("BullMQ, synced Redis", SyncedRedis, "bullmq")
 RABBITMQ = Peer("RabbitMQ, 3 nodes", RabbitMQ, "amqplib")
 PEER_SYSTEMS = (SyncedRedis, RabbitMQ)
@@ -102,6 +105,7 @@ class Row(NamedTuple):
 SDKS = {
     "sync": "Python threads",
     "asyncio": "Python asyncio",
+    "processes": "Python processes",
     "typescript": "TypeScript",
     "go": "Go",
 }
@@ -111,6 +115,7 @@ ONE_PUT, ONE_LOCK = Load("put", 1, 1_000), Load("lock", 1, 250)
 ROWS = (
     Row("sync", JOBS_16, (DRAMATIQ,)),
     Row("asyncio", JOBS_16, (DRAMATIQ,)),
+    Row("processes", Load("job", 8, 2_000), (CELERY,)),
     Row("typescript", JOBS_16, (BULLMQ, RABBITMQ)),
     Row("typescript", JOBS_100, (BULLMQ, RABBITMQ)),
     Row("go", JOBS_16, (BULLMQ, RABBITMQ)),
@@ -164,6 +169,7 @@ class Cell:
     """One measurement. CPU times are in microseconds per job, put or lock cycle.
 
     Attributes:
+        client_us: of the client and all its descendants.
         nodes_us: of all nodes together.
         entries: log entries per job, put or lock cycle; 0 for other systems.
     """
@@ -241,12 +247,8 @@ def _command(client: str, checkout: Path) -> list[str | Path]:
     return ["node", NODE / "worker.cjs", library]
 
 
-def _measure_one(setup: Setup, seconds: float) -> Cell:
-    contender, client, load = setup
-    command, count = _command(client, contender.checkout), max(5, int(seconds * load.per_s))
-    leader = contender.settled()
-    port = contender.ports[leader]
-    plan = Plan(client, load.work, load.concurrency, load.sleep_ms, port, count // 5, count)
+def _run_client(command: list[str | Path], contender: Contender, plan: Plan) -> Iterator[list[int]]:
+    """Start a client. Yield its process id after the warm-up, and after the last job or request."""
     with subprocess.Popen(
         [*command, json.dumps(plan._asdict())],
         stdout=subprocess.PIPE,
@@ -254,15 +256,32 @@ def _measure_one(setup: Setup, seconds: float) -> Cell:
         env=contender.environment(),
         preexec_fn=processes.dies_with_us(),  # noqa: PLW1509 - we have one thread
     ) as process:
-        readings = []
         for _ in ("started", "ended"):
             if not process.stdout.readline():
-                raise RuntimeError(f"{setup}: the client failed")
-            now_s, client_s = time.perf_counter(), processes.cpu_s(process.pid)
+                raise RuntimeError(f"{contender.name}: the client failed: {plan}")
+            yield [process.pid]
+    if process.returncode:
+        raise RuntimeError(f"{contender.name}: the client failed: {plan}")
+
+
+def _measure_one(setup: Setup, seconds: float) -> Cell:
+    contender, client, load = setup
+    if client in pools.APPS:
+        run = partial(pools.run, body=BODY)
+    else:
+        run = partial(_run_client, _command(client, contender.checkout))
+    count = max(5, int(seconds * load.per_s))
+    leader = contender.settled()
+    port = contender.ports[leader]
+    plan = Plan(client, load.work, load.concurrency, load.sleep_ms, port, count // 5, count)
+    readings = []
+    with closing(run(contender, plan)) as marks:
+        for pids in marks:
+            now_s, client_s = time.perf_counter(), sum(map(processes.cpu_s, pids))
             nodes_s = sum(processes.cpu_s(contender.pid(node)) for node in range(contender.nodes))
             readings.append((now_s, client_s, nodes_s, contender.status(leader).applied))
-    if process.returncode or contender.settled() != leader:
-        raise RuntimeError(f"{setup}: the client failed, or the leader changed")
+    if contender.settled() != leader:
+        raise RuntimeError(f"{setup}: the leader changed")
     took_s, client_s, nodes_s, entries = (end - start for start, end in zip(*readings, strict=True))
     return Cell(
         title=str(setup),

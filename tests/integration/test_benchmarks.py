@@ -4,7 +4,11 @@ from __future__ import annotations
 
 import os
 import random
+import select
 import shutil
+import time
+from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import fields
 from functools import partial
 from pathlib import Path
@@ -20,13 +24,15 @@ from benchmarks import (
     failover,
     learners,
     leases,
+    pools,
+    processes,
     programs,
     publish,
     results,
     workers,
 )
 from benchmarks.comparisons import ROWS, Run, Runner
-from benchmarks.contenders import Conditions, Coterie, SecureCoterie
+from benchmarks.contenders import Conditions, Contender, Coterie, SecureCoterie
 from benchmarks.programs import REPOSITORY
 from benchmarks.throughput import Cell
 from jepsen.tools import debian_programs
@@ -44,6 +50,16 @@ def result(text: str, ratios: list[results.Ratio]) -> results.Result:
     return results.Result(
         machine=machine, variations=[], rounds=2, seconds=1, text=text, ratios=ratios, values=[]
     )
+
+
+def is_running(pid: int) -> bool:
+    """Return whether a process still runs after up to five seconds. A zombie does not."""
+    try:
+        descriptor = os.pidfd_open(pid)
+    except ProcessLookupError:
+        return False
+    with os.fdopen(descriptor) as process:
+        return not select.select([process], [], [], 5)[0]
 
 
 @pytest.mark.floods
@@ -89,6 +105,53 @@ def test_each_row_of_the_workers_is_measured_beside_its_peers(tmp_path: Path) ->
     assert go.ours == [rates["coterie, go, jobs, 100 at a time"]]
     assert go.theirs == [rates["redis-server, bullmq, jobs, 100 at a time"]]
     assert "| redis-server, bullmq, puts, 1 at a time |" in workers.report(cells)
+    pool = ratios["jobs/s of a worker, Python processes, 8 at a time", "Celery, synced Redis"]
+    assert pool.theirs == [rates["redis-server, celery, jobs, 8 at a time"]]
+
+
+@pytest.fixture(params=pools.APPS)
+def pool(
+    request: pytest.FixtureRequest, tmp_path: Path, rng: random.Random
+) -> Iterator[tuple[Contender, workers.Plan]]:
+    """Start the system of a worker command, and plan 200 jobs for three children."""
+    debian_programs.found("redis-server")
+    contender = (workers.SyncedRedis if request.param == "celery" else Coterie)(tmp_path, rng)
+    try:
+        port = contender.ports[contender.start()]
+        yield contender, workers.Plan(request.param, "job", 3, 0, port, warmup=10, count=200)
+    finally:
+        contender.stop()
+
+
+@pytest.mark.floods
+def test_a_worker_command_logs_nothing_per_job(pool: tuple[Contender, workers.Plan]) -> None:
+    """If one command starts to log each job, change `pools.COMMANDS` so that both log the same."""
+    contender, plan = pool
+    assert len(list(pools.run(contender, plan, workers.BODY))) == 2
+    assert len((contender.folder / "worker.log").read_text().splitlines()) < plan.count / 2
+
+
+@pytest.mark.floods
+def test_all_processes_of_a_worker_command_are_measured_and_end_after_an_error(
+    pool: tuple[Contender, workers.Plan],
+) -> None:
+    contender, plan = pool
+    with closing(pools.run(contender, plan, workers.BODY)) as run:
+        pids = next(run)
+    # Each of our children has a guard.
+    assert len(pids) == 1 + plan.concurrency * (1 if plan.client == "celery" else 2)
+    assert not any(map(is_running, pids))
+
+
+def test_a_tree_includes_grandchildren_in_other_sessions(tmp_path: Path) -> None:
+    command = ("sh", "-c", "setsid sh -c 'sleep 60 & wait' & wait")
+    process = processes.start(
+        command, log=tmp_path / "log", environment=os.environ, folder=tmp_path
+    )
+    while len(pids := processes.tree(process.pid)) < 3:
+        time.sleep(0.01)
+    processes.end_tree(process)
+    assert not any(map(is_running, pids))
 
 
 @pytest.mark.floods
