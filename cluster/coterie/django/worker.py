@@ -193,6 +193,7 @@ class TaskWorker:
             self._report_failure(job, result, error)
             job.fail(error=error)
             return None
+        current_call().save_result(stored)
         self._send_finished(done)
         return stored
 

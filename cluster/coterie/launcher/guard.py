@@ -450,7 +450,8 @@ def _handle_signals(on_signal: Callable[[int], None]) -> int:
     signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
     for number in (signal.SIGCHLD, *TERMINATING_SIGNALS):
         # exec resets handled signals to the default, but keeps ignored ones, as `nohup` expects.
-        if signal.getsignal(number) is not signal.SIG_IGN:
+        # But if SIGCHLD were ignored, the kernel would discard the command's return code.
+        if number == signal.SIGCHLD or signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda received, _: on_signal(received))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, TERMINATING_SIGNALS)
     return reading

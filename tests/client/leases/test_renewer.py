@@ -70,7 +70,7 @@ async def test_a_loss_names_the_time_for_which_the_loop_was_blocked(
             await kept.at(kept.now_ms + 1_000 * length_s)
         await kept.at(20_000)
     text = str(kept.renewer.loss())
-    assert ("blocked" in text, "blocked for 8s; do not block" in text) == (is_blamed, is_blamed)
+    assert ("blocked" in text, "blocked for 8s; unless" in text) == (is_blamed, is_blamed)
 
 
 async def test_a_lease_is_renewed_when_it_is_due() -> None:

@@ -102,6 +102,11 @@ async def swallows_while_blocking():
 
 
 @job
+async def swallows_in_a_task():
+    await asyncio.gather(swallows_while_blocking())
+
+
+@job
 def replaces_the_exception():
     try:
         note("started")
@@ -187,6 +192,37 @@ def uses_its_process():
         return "from the fork"
     os.wait()
     return asyncio.run(asyncio.sleep(0, total))
+
+
+@job
+def leaves_an_alarm():
+    signal.alarm(600)
+
+
+@job
+def reads_the_alarm():
+    return signal.alarm(0)
+
+
+@job
+async def fails_beside_a_task():
+    async def sibling():
+        try:
+            await asyncio.Event().wait()
+        finally:
+            note("cancelled")
+
+    async def failing():
+        raise KeyError("bolts")
+
+    await asyncio.gather(sibling(), failing())
+
+
+@job
+def floods_the_output():
+    note("started")
+    while True:
+        os.write(1, b"x" * 4_096)  # Whole pages, so that no room is left for a short line.
 
 
 class SignalAtReturn:

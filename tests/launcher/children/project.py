@@ -10,7 +10,7 @@ import uuid
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Self
+from typing import IO, Any, Self
 
 from coterie import Client
 from coterie.client.rpc.responses import JobView
@@ -97,7 +97,9 @@ class Project:
             worker.wait()
         print(self.log[-20_000:])
 
-    def start(self, *options: str, **variables: str) -> subprocess.Popen[bytes]:
+    def start(
+        self, *options: str, output: IO[bytes] | None = None, **variables: str
+    ) -> subprocess.Popen[bytes]:
         """Start a worker in its own process group. The options are those of `coterie worker`."""
         words = ["-m", "coterie", "worker", "shop:app", *options]
         if self.kind == "django":
@@ -108,8 +110,8 @@ class Project:
                 [sys.executable, *words],
                 cwd=self.folder,
                 env=self.variables | variables,
-                stdout=log,
-                stderr=log,
+                stdout=output or log,
+                stderr=output or log,
                 process_group=0,
             )
         self._workers.append(worker)

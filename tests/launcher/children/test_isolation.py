@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import signal
 from decimal import Decimal
 
@@ -38,10 +39,11 @@ def test_a_call_that_blocks_is_interrupted_at_its_line(project: Project) -> None
 
 def test_a_loop_in_c_is_killed_after_its_limit(project: Project, coterie: VirtualCluster) -> None:
     job = project.put("loops_in_c", max_failures=1 if project.kind == "app" else 25)
-    project.start(LIMIT="2s", KILL_AFTER_MS="100")
-    assert project.until_free(job).last_error.type == "TimeoutError"
+    project.start(LIMIT="2s", KILL_AFTER_MS="1500")
+    view = project.until_free(job)
+    assert (view.last_error.type, " in loops_in_c" in view.traceback) == ("TimeoutError", True)
     assert project.are_dead(project.pids("started"))
-    assert "so its process was killed" in project.log
+    until(lambda: "so its process was killed" in project.log)
     # Django's task has no retry. The next child only sends the signal.
     coterie.advance("2s")
     until(lambda: project.tube.job(job).state == "failed")
@@ -95,9 +97,10 @@ def test_a_child_that_dies_fails_only_its_own_job(
 
 
 def test_a_function_can_use_its_process(project: Project, coterie: VirtualCluster) -> None:
-    jobs = [project.put(name) for name in ("uses_its_process", "reads_its_input", "healthy")]
+    names = "uses_its_process", "reads_its_input", "leaves_an_alarm", "reads_the_alarm"
+    jobs = [project.put(name) for name in names]
     project.burst()
-    assert [project.result(each) for each in jobs] == [3, "", None]
+    assert [project.result(each) for each in jobs] == [3, "", None, 0]
     assert coterie.client().tube("other").show().ready == 1
 
 
@@ -115,6 +118,33 @@ def test_an_error_is_stored_and_logged_once_and_its_child_is_reused(project: Pro
     assert "coterie/" not in view.traceback
     assert (project.log.count("Traceback"), "before the error" in project.log) == (1, True)
     assert project.pids("started") == project.pids("healthy")
+
+
+def test_the_tasks_of_a_coroutine_that_fails_end_before_its_job_is_free(project: Project) -> None:
+    job = project.put("fails_beside_a_task")
+    project.start()
+    assert project.until_free(job).last_error.type == "KeyError"
+    assert len(project.pids("cancelled")) == 1
+
+
+def test_a_job_that_fills_the_output_does_not_block_the_worker(project: Project) -> None:
+    """The reader of the log stalls, and then the parent has to log the death of a child."""
+    project.at_import("import logging; logging.basicConfig()")
+    reading, writing = os.pipe()
+    with os.fdopen(reading, "rb"), os.fdopen(writing, "wb") as output:
+        project.put("floods_the_output")
+        project.start("--concurrency", "2", output=output)
+        project.pids("started", 1)
+        until(lambda: not select.select([], [output], [], 0)[1])
+        project.until_free(project.put("dies", {"how": "exit"}))
+        assert project.until_free(project.put("healthy")).state == "done"
+
+
+def test_an_application_may_ignore_sigchld(project: Project) -> None:
+    project.at_import("import signal; signal.signal(signal.SIGCHLD, signal.SIG_IGN)")
+    job = project.put("dies", {"how": "exit"})
+    project.burst()
+    assert "exit code 3" in project.tube.job(job).last_error.message
 
 
 @only_django

@@ -16,15 +16,15 @@ from tests.launcher.children.project import Project, send
 
 
 def test_a_function_that_swallows_its_interruption_is_not_done(project: Project) -> None:
-    names = "swallows", "swallows_async", "swallows_while_blocking", "replaces_the_exception"
-    jobs = [project.put(name) for name in names]
-    worker = project.start("--concurrency", "4", "--grace", "0s")
-    project.pids("started", 4)
+    names = "swallows", "swallows_async", "swallows_while_blocking", "swallows_in_a_task"
+    jobs = [project.put(name) for name in (*names, "replaces_the_exception")]
+    worker = project.start("--concurrency", "5", "--grace", "0s")
+    project.pids("started", 5)
     worker.terminate()
     project.check_exit(worker)
     views = map(project.tube.job, jobs)
-    assert [(each.state, each.failures) for each in views] == [("ready", 0)] * 4
-    assert [name for name, _ in project.events()[4:]] == ["swallowed"] * 3
+    assert [(each.state, each.failures) for each in views] == [("ready", 0)] * 5
+    assert [name for name, _ in project.events()[5:]] == ["swallowed"] * 4
 
 
 def test_a_function_that_swallows_its_time_limit_has_failed(project: Project) -> None:
@@ -59,6 +59,22 @@ def test_a_function_that_has_returned_is_done_after_a_loss(project: Project) -> 
     if has_returned:
         view = project.until_free(job)
         assert (view.state, view.attempts) == ("done", 1)
+
+
+@pytest.mark.parametrize("project", ["django"], indirect=True)
+def test_an_outcome_counts_although_a_receiver_of_its_signal_is_killed(project: Project) -> None:
+    project.at_import(
+        "import functions; from coterie.django.compat import signals\n"
+        "def receive(**_): functions.note('receiving'); functions.wait_for('gate')\n"
+        "signals.task_finished.connect(receive)"
+    )
+    returns, fails = project.put("healthy", {"value": 7}), project.put("fails")
+    worker = project.start("--concurrency", "2", "--grace", "0s", KILL_AFTER_MS="100")
+    project.pids("receiving", 2)
+    worker.terminate()
+    project.check_exit(worker)
+    assert (project.result(returns), project.tube.job(fails).state) == (7, "failed")
+    assert "its process was killed" in project.log
 
 
 def test_a_lost_job_is_interrupted_and_its_worker_continues(

@@ -169,7 +169,7 @@ class Lease:
         late = f"it was not renewed for {roughly(self.ttl_ms - self.margin_ms)}"
         if self._blocked_ms >= self.ttl_ms // 2:
             late += (
-                f", because this process or its event loop was blocked for {roughly(self._blocked_ms)}; "
-                "do not block in a coroutine, and run calls that hold the GIL in another process"
+                f", because this process or its event loop was blocked for {roughly(self._blocked_ms)}; unless the "
+                "process was paused, move blocking calls out of coroutines, and calls that hold the GIL into another process"
             )
         return self.lost_reason or (f"{late}: {self._refusal}" if self._refusal else late)

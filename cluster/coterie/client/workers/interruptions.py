@@ -41,12 +41,13 @@ async def await_function(hold: Hold, function: Callable[[], Awaitable[object]]) 
     loop = task.get_loop()
 
     def cancel() -> None:
-        # The coroutine is in a call that blocks, and may never reach another `await`.
-        if asyncio.current_task(loop) is task:
+        if (running := asyncio.current_task(loop)) is not task:
+            task.cancel()
+            # After a signal handler, the loop would continue to wait.
+            loop.call_soon_threadsafe(lambda: None)
+        # The function, or a task that it has started, may be in a call that blocks and never reach an `await`.
+        if running is not None:
             raise asyncio.CancelledError
-        task.cancel()
-        # After a signal handler, the loop would continue to wait.
-        loop.call_soon_threadsafe(lambda: None)
 
     try:
         hold.raise_in_function = cancel

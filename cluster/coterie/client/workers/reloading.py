@@ -28,12 +28,8 @@ def own_command() -> list[str]:
     """Return the command line of this process."""
     words = [sys.executable, *sys.orig_argv[1:]]
     # The settings of a project may change the working directory, in which `manage.py` was a relative path.
-    main = sys.modules["__main__"]
-    if (
-        main.__spec__ is None
-        and (script := getattr(main, "__file__", None))
-        and sys.argv[0] in words
-    ):
+    script = getattr(sys.modules["__main__"], "__file__", "")
+    if sys.argv[0] in words and Path(sys.argv[0]).name == Path(script).name:
         words[words.index(sys.argv[0])] = script
     return words
 

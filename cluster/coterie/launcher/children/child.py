@@ -34,6 +34,7 @@ from coterie.errors import LockLost
 from coterie.launcher.children.job import ChildHold, ChildJob
 from coterie.launcher.children.messages import (
     INTERRUPT,
+    STACKS_VARIABLE,
     Answer,
     Failure,
     Outcome,
@@ -58,25 +59,38 @@ class Child:
         self._worker = worker
         self._socket = _take_stdin()
         self._input = self._socket.makefile("rb")
+        self._stacks = int(os.environ.pop(STACKS_VARIABLE))
+        os.set_inheritable(self._stacks, False)
         # All coroutines share one loop, so they can share connections. With a factory, it is not the thread's
         # default loop, which a plain function could close.
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._has_loop = False
         self._asking, self._numbers = threading.Lock(), count(1)
         self._hold: ChildHold | None = None
-        self._is_signalled = False
+        self._is_signalled = self._has_stray_tasks = False
 
     def serve(self) -> None:
         """Run jobs until this process is interrupted, or the parent has ended."""
         _prepare_output()
         # systemd sends SIGTERM to all processes, but only the parent knows when the grace time ends.
         with on_signals(lambda: None), closing(self._runner), self._socket, self._input:
-            signal.signal(INTERRUPT, self._on_signal)
+            self._reset_signals()
             self._send(f"{__version__}\n".encode())
-            while not self._is_signalled and (line := self._next_job()):
+            while not self._is_ending and (line := self._next_job()):
                 Context().run(self._run, msgspec.json.decode(line, type=Work))
-                # The function may have replaced the handler.
-                signal.signal(INTERRUPT, self._on_signal)
+
+    @property
+    def _is_ending(self) -> bool:
+        return self._is_signalled or self._has_stray_tasks
+
+    def _reset_signals(self) -> None:
+        """Undo the changes of the last function that would hurt the next one."""
+        signal.alarm(0)
+        if signal.getsignal(INTERRUPT) != self._on_signal:
+            faulthandler.unregister(INTERRUPT)
+            signal.signal(INTERRUPT, self._on_signal)
+            # This handler also runs inside a call in C, which only SIGKILL can end.
+            faulthandler.register(INTERRUPT, self._stacks, chain=True)
 
     def _on_signal(self, _: int, frame: FrameType | None) -> None:
         if self._is_signalled:
@@ -94,13 +108,26 @@ class Child:
         hold = self._hold = ChildHold(work, self._ask)
         hold.is_signalled |= self._is_signalled
         self._send(_STARTED)
-        outcome = _Call(ChildJob(work, hold), hold).run(self._worker, self._await)
+        outcome = _Call(ChildJob(work, hold), hold, self._send).run(self._worker, self._await_job)
+        self._reset_signals()
         # Threads that the function has left behind must not take the messages about the next job.
         with self._asking:
             self._hold = None
             hold.end()
-        outcome.is_signalled = self._is_signalled
+        outcome.is_last = self._is_ending
         self._send(outcome.encoded())
+
+    def _await_job(self, awaitable: Awaitable[object]) -> object:
+        loop = self._runner.get_loop()
+        before = asyncio.all_tasks(loop)
+        try:
+            return self._await(awaitable)
+        except BaseException:
+            # If one part of a `gather` raises, the others would continue beside the retry. Some new tasks may
+            # belong to a shared connection, which a cancellation would break, so the whole process ends.
+            new = asyncio.all_tasks(loop) - before
+            self._has_stray_tasks = any(not each.cancelling() for each in new)
+            raise
 
     def _await(self, awaitable: Awaitable[object]) -> object:
         async def result() -> object:
@@ -161,8 +188,8 @@ class _Call:
 
     give_up: GiveUp | None = None
 
-    def __init__(self, job: ChildJob, hold: ChildHold):
-        self._job, self._hold = job, hold
+    def __init__(self, job: ChildJob, hold: ChildHold, send: Callable[[bytes], None]):
+        self._job, self._hold, self._send = job, hold, send
         self._pid, self._subprocess_usage = os.getpid(), _subprocess_usage()
 
     def run(self, worker: AsyncWorker, wait: Callable[[Awaitable[object]], object]) -> Outcome:
@@ -185,6 +212,13 @@ class _Call:
             return Outcome()
         return Outcome(is_complete=True, result=self._stored(result))
 
+    def save_result(self, result: object) -> None:
+        """Make sure that the job is done with this result, even if the rest of the handler is killed."""
+        self._save(Outcome(is_complete=True, result=self._stored(result)))
+
+    def _save(self, outcome: Outcome) -> None:
+        self._send(msgspec.structs.replace(outcome, is_provisional=True).encoded())
+
     def on_cancelled_wait(self, _: object) -> None:
         """Do nothing: after an interruption, the job stays reserved until this process has ended with its threads."""
 
@@ -205,8 +239,9 @@ class _Call:
             return Outcome()
         # The rest needs no other thread, which could wait for a lock that the interruption has left taken.
         if self.give_up is not None and self._will_count():
+            self._save(outcome := _failed(self.give_up.error, is_final=True))
             self.give_up.report()
-            return _failed(self.give_up.error, is_final=True)
+            return outcome
         error = error_of_attempt(handler, raised, interruption)
         LOG.error("%s failed at attempt %d", job, job.attempt, exc_info=error)
         return _failed(error, is_final=False)

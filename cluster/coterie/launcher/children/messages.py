@@ -1,12 +1,9 @@
 """The messages between a worker and its child: one line of JSON each, on a socket that is the child's standard input.
 
-child                          parent
-its version of Coterie    ──►                once, as plain text, so that every version can read it
-◄──  Work
-Started                   ──►
-a Question                ──►                any number of times, one after the other
-◄──  Answer
-Outcome                   ──►
+1. The child sends its version of Coterie, once. This is plain text, so that every version can read it.
+2. The parent sends `Work`, and the child responds with `Started`.
+3. The child sends any number of `Question`s, and waits for the `Answer` to each.
+4. The child sends an `Outcome`, which a provisional one may precede. It then waits for the next `Work`.
 """
 
 from __future__ import annotations
@@ -23,6 +20,8 @@ from coterie.client.rpc.responses import Reservation
 
 # Interrupts a child. Not SIGTERM, which systemd sends to all processes at the start of the grace time.
 INTERRUPT = signal.SIGUSR2
+# In the environment of a child: the descriptor of a pipe, into which it writes its stacks at that signal.
+STACKS_VARIABLE = "COTERIE_WORKER_STACKS"
 
 
 class Message(msgspec.Struct, tag=True):
@@ -155,13 +154,16 @@ class Outcome(Message):
         is_complete: it has returned, and was not interrupted before.
         result: its return value as JSON, if the job is kept.
         failure: its error. None if it is complete, or if a stop or a loss has ended it.
-        is_signalled: as in `Question`.
+        is_provisional: the child is still busy, for example with the receivers of Django's signal. If it is
+            killed before it sends another outcome, this one counts.
+        is_last: the child must not be used again.
     """
 
     is_complete: bool = False
     result: Any = None
     failure: Failure | None = None
-    is_signalled: bool = False
+    is_provisional: bool = False
+    is_last: bool = False
 
 
 FromChild: TypeAlias = Started | GetStatus | Touch | End | WillCount | Outcome

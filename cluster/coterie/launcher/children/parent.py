@@ -10,16 +10,20 @@ stops, time limits and losses are the usual ones (`client/workers/supervisor.py`
 from __future__ import annotations
 
 import asyncio
+import logging
+import os
 import signal
 import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from coterie.api.limits import TRACEBACK_LENGTH_MAX
 from coterie.client.jobs import AsyncJob, end_job, reservation_of
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
@@ -31,6 +35,7 @@ from coterie.client.workers.supervisor import Phase, Supervisor
 from coterie.client.workers.worker import AsyncWorker, delegate_jobs, set_concurrency
 from coterie.launcher.children.messages import (
     INTERRUPT,
+    STACKS_VARIABLE,
     Answer,
     End,
     FromChild,
@@ -81,6 +86,7 @@ class Children:
 
     def _start(self, supervisor: Supervisor, count: int) -> None:
         self._supervisor = supervisor
+        _log_in_background()
         self._update()
         for _ in range(count):
             supervisor.start_task(self._keep_one_child())
@@ -180,7 +186,9 @@ class _Child:
     _is_stopped = False
     # How it has ended, when none of its processes is left.
     _ending: str | None = None
-    _was_killed_by_guard = False
+    _was_stopped_by_guard = False
+    # The stacks of its threads at its interruption.
+    _stacks = ""
 
     # The current job.
     _job: AsyncJob | None = None
@@ -194,8 +202,15 @@ class _Child:
         self._socket, theirs = socket.socketpair()
         # The application may have called `socket.setdefaulttimeout`.
         theirs.settimeout(None)
-        with theirs, theirs.makefile("rb") as stdin:
-            self._guarded = Guarded(stdin, folder=folder)
+        self._stacks_input, self._stacks_output = os.pipe()
+        os.set_blocking(self._stacks_input, False)
+        os.set_blocking(self._stacks_output, False)
+        os.set_inheritable(self._stacks_output, True)
+        try:
+            with theirs, theirs.makefile("rb") as stdin:
+                self._guarded = Guarded(stdin, folder=folder)
+        finally:
+            os.close(self._stacks_output)
 
     @property
     def is_usable(self) -> bool:
@@ -227,7 +242,12 @@ class _Child:
                 self._socket.shutdown(socket.SHUT_RD)
             # The outcome of the job may be unread, for example because this process was frozen.
             await listening
+            with suppress(BlockingIOError):
+                self._stacks = os.read(self._stacks_input, MESSAGE_BYTES_MAX).decode(
+                    errors="replace"
+                )
         finally:
+            os.close(self._stacks_input)
             slow_start.cancel()
             writer.close()
         self._ending = ending
@@ -239,14 +259,14 @@ class _Child:
             with self._guarded:
                 code = await self._guarded.run(
                     words,
-                    environ,
+                    {**environ, STACKS_VARIABLE: str(self._stacks_output)},
                     deadlines=self._deadlines,
                     log=LOG.debug,
                     interruption=(INTERRUPT, KILL_AFTER_MS),
                 )
         except Stopped:
-            self._was_killed_by_guard = bool(self._guarded.stopped_processes)
-            return "was stopped" if self._was_killed_by_guard else "was killed with its guard"
+            self._was_stopped_by_guard = bool(self._guarded.stopped_processes)
+            return "was stopped" if self._was_stopped_by_guard else "was killed with its guard"
         except OSError as error:
             return f"failed ({error})"
         return ending_of(code) + (", perhaps for lack of memory" if code == -signal.SIGKILL else "")
@@ -274,7 +294,10 @@ class _Child:
             self._guarded.update_deadlines()
             reservation, body = reservation_of(job)
             self._send(Work(reservation=reservation, body=body, status=_status_of(job)))
-            await self._until(lambda: self._outcome is not None or self._ending is not None)
+            await self._until(lambda: self._has_finished or self._ending is not None)
+            if self._has_started and not self._has_finished and self._was_stopped_by_guard:
+                text = "%s did not end after its interruption, so its process was killed. It was here:\n%s"
+                LOG.warning(text, job, self._stacks.rstrip())
             if self._outcome is not None and self._outcome.is_complete and not self._deferred_end:
                 return payload_in(self._outcome.result)
             if not self.is_usable:
@@ -283,6 +306,10 @@ class _Child:
             return None
         finally:
             self._job = None
+
+    @property
+    def _has_finished(self) -> bool:
+        return self._outcome is not None and not self._outcome.is_provisional
 
     async def _until(self, condition: Callable[[], bool]) -> None:
         while not condition():
@@ -310,9 +337,13 @@ class _Child:
             await job.fail(error=error)
         elif outcome is not None:
             hold.has_warned = True
-        elif self._was_killed_by_guard:
+        elif self._was_stopped_by_guard:
             self._note_signal(job)
-            LOG.warning("%s did not end after its interruption, so its process was killed", job)
+            if hold.interruption is not None and hold.interruption.reason == "limit":
+                last_line = f"TimeoutError: {hold.interruption.why}\n"
+                # The main thread comes last.
+                where = (self._stacks + last_line)[-TRACEBACK_LENGTH_MAX:]
+                raise FunctionFailed("TimeoutError", hold.interruption.why, where)
             hold.has_warned = True
         else:
             raise FunctionFailed("ChildProcessError", f"the process of the job {self._ending}")
@@ -347,7 +378,7 @@ class _Child:
         elif isinstance(message, Outcome):
             self._outcome = message
             self._changed.set()
-            if message.is_signalled:
+            if message.is_last:
                 self.stop()
         else:
             if message.is_signalled:
@@ -375,6 +406,23 @@ class _Child:
     def _send(self, message: Message) -> None:
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(message.encoded())
+
+
+def _log_in_background() -> None:
+    """Call the handlers of our log in a thread.
+
+    A job can fill the pipe of the output, and a handler can send mail. In the event loop, that would stop the renewals.
+    """
+    thread = ThreadPoolExecutor(1, "coterie log")
+
+    def pass_on(record: logging.LogRecord) -> bool:
+        try:
+            thread.submit(LOG.callHandlers, record)
+        except RuntimeError:  # The program is ending.
+            return True
+        return False
+
+    LOG.addFilter(pass_on)
 
 
 def _status_of(job: AsyncJob) -> Status:
