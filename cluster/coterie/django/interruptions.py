@@ -5,9 +5,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import partial
 from inspect import iscoroutinefunction
-from typing import Any
+from typing import Any, TypeVar
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import connections
@@ -16,9 +15,11 @@ from coterie.client.leases.holds import Hold
 from coterie.client.workers.interruptions import await_function, call_function
 from coterie.client.workers.offloading import follow_threads
 
+T = TypeVar("T")
 
-def call_task(hold: Hold, task: Any, /, *args: object, **kwargs: object) -> object:
-    """Call a task, and return its value when it has ended.
+
+def call_task(hold: Hold, function: Callable[[], Any], on_return: Callable[[object], T]) -> T:
+    """Call the function of a task, and pass its value to `on_return`. Return that result when its threads have ended.
 
     If the hold is interrupted, an async task is cancelled. In a child process, any other task gets
     `SystemExit`, so that it rolls back its transaction. In a thread, it continues.
@@ -27,11 +28,10 @@ def call_task(hold: Hold, task: Any, /, *args: object, **kwargs: object) -> obje
         TimeoutError: its time limit has interrupted the task.
         LockLost: a stop or a loss has interrupted the task.
     """
-    function = partial(task.func, *args, **kwargs)
     try:
-        if iscoroutinefunction(task.func):
-            return asyncio.run(_call_async(hold, function))
-        return call_function(hold, function)
+        if iscoroutinefunction(function):
+            return asyncio.run(_call_async(hold, function, on_return))
+        return on_return(call_function(hold, function))
     except BaseException as error:
         if hold.interruption is None:
             raise
@@ -42,7 +42,9 @@ def call_task(hold: Hold, task: Any, /, *args: object, **kwargs: object) -> obje
         raise hold.loss() from error
 
 
-async def _call_async(hold: Hold, function: Callable[[], Awaitable[object]]) -> object:
+async def _call_async(
+    hold: Hold, function: Callable[[], Awaitable[object]], on_return: Callable[[object], T]
+) -> T:
     """Run a task as Django runs an async view: with its own thread for `sync_to_async`.
 
     Not with `async_to_sync`, which moves the coroutine out of the main thread, where a child gets its signal.
@@ -59,6 +61,6 @@ async def _call_async(hold: Hold, function: Callable[[], Awaitable[object]]) -> 
         running = asyncio.create_task(await_function(hold, function))
         hold.on_interrupt.append(cancel)
         try:
-            return await running
+            return on_return(await running)
         finally:
             await sync_to_async(connections.close_all)()

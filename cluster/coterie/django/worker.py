@@ -179,21 +179,19 @@ class TaskWorker:
             if job.failures > options.retries:
                 self._raise_if_timed_out(job)
             signals.task_started.send(self._sender, task_result=result)
-            value = call_task(hold, task, *context, *result.args, **result.kwargs)
+            function = partial(task.func, *context, *result.args, **result.kwargs)
+            returned = call_task(hold, function, partial(_save, result))
         except BaseException as error:
             if job.failures >= options.retries or job.failures + 1 == job.max_failures:
                 report = partial(copy_context().run, self._report_failure, job, result, error)
                 current_call().give_up = GiveUp(error, report)
             raise
-        try:
-            done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
-            stored = results.job_result(results.with_value(done, normalize_json(value)))
-        except Exception as error:  # noqa: BLE001 - it is the outcome
+        if isinstance(returned, Exception):
             # The work is done, and must not be repeated because of its value.
-            self._report_failure(job, result, error)
-            job.fail(error=error)
+            self._report_failure(job, result, returned)
+            job.fail(error=returned)
             return None
-        current_call().save_result(stored)
+        done, stored = returned
         self._send_finished(done)
         return stored
 
@@ -224,6 +222,20 @@ class TaskWorker:
     def _send_finished(self, result: Any) -> None:
         """Send the signal. An error of a receiver must not repeat the task."""
         signals.task_finished.send_robust(self._sender, task_result=result)
+
+
+def _save(result: Any, value: object) -> tuple[Any, object] | Exception:
+    """Return the successful `TaskResult` and the result of its job, or the reason why the value cannot be stored.
+
+    From now on, the job is done even if its process is killed while it waits for a thread or a receiver.
+    """
+    try:
+        done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
+        stored = results.job_result(results.with_value(done, normalize_json(value)))
+    except Exception as error:  # noqa: BLE001 - it is the outcome
+        return error
+    current_call().save_result(stored)
+    return done, stored
 
 
 def _give_up(job: Job, error: BaseException) -> None:

@@ -467,8 +467,10 @@ def main() -> None:
         return
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)
-    with socket.socket(fileno=int(sys.argv[1])) as parent:
-        parent.set_inheritable(False)
+    # The parent may have many descriptors, and `select` refuses a number above 1023. The copy is not inherited.
+    with socket.socket(fileno=int(sys.argv[1])) as inherited:
+        parent = inherited.dup()
+    with parent:
         sys.exit(CommandGuard(parent).run())
 
 

@@ -44,6 +44,7 @@ class Guarded:
         folder: the command's working directory; by default, ours.
 
     Attributes:
+        pid: the process id of the command; None until it has started.
         was_interrupted: the guard got a terminating signal; set at the end of the `with` block. Then the
             command has probably got it too, because systemd sends it to all processes of a service.
         stopped_processes: the names of the processes that were stopped at a deadline, for messages.
@@ -62,7 +63,7 @@ class Guarded:
         self.was_interrupted = False
         self.stopped_processes = ""
         self._is_background = stdin is not None
-        self._pid: int | None = None
+        self.pid: int | None = None
         self._socket, theirs = socket.socketpair()
         with theirs:
             theirs.set_inheritable(True)
@@ -91,9 +92,9 @@ class Guarded:
         self._socket.close()
         returncode = self._guard.wait()
         self.was_interrupted = returncode != 0
-        if returncode == -signal.SIGKILL and self._is_background and self._pid is not None:
+        if returncode == -signal.SIGKILL and self._is_background and self.pid is not None:
             # Processes that have outlived the command must not continue without a guard.
-            signal_group(self._pid, signal.SIGKILL)
+            signal_group(self.pid, signal.SIGKILL)
 
     async def run(
         self,
@@ -140,7 +141,7 @@ class Guarded:
                     case {"failed": number}:
                         raise OSError(number, os.strerror(number))
                     case {"started": pid}:
-                        self._pid = pid
+                        self.pid = pid
                     case {"ended": returncode, "processes": names}:
                         text = f"{words[0]} has ended; waiting for {_listed(names)}, started by it"
                         if names:
@@ -167,8 +168,8 @@ class Guarded:
                 await self._writer.wait_closed()
         if returncode is None:
             log("the command's guard process was killed; killing the command")
-            if self._pid is not None:
-                signal_group(self._pid, signal.SIGKILL)
+            if self.pid is not None:
+                signal_group(self.pid, signal.SIGKILL)
         if is_stopped or returncode is None:
             raise Stopped
         return int(returncode)

@@ -190,7 +190,10 @@ def uses_its_process():
         client.tube("other").put("from a job")
     if os.fork() == 0:
         return "from the fork"
-    os.wait()
+    assert os.wait()[1] == 0
+    if os.fork() == 0:
+        raise SystemExit(3)
+    assert os.waitstatus_to_exitcode(os.wait()[1]) == 3
     return asyncio.run(asyncio.sleep(0, total))
 
 
@@ -216,6 +219,16 @@ async def fails_beside_a_task():
         raise KeyError("bolts")
 
     await asyncio.gather(sibling(), failing())
+
+
+@job
+async def abandons_a_thread():
+    loop, has_started = asyncio.get_running_loop(), threading.Event()
+    loop.run_in_executor(None, lambda: (has_started.set(), wait_for("gate")))
+    has_started.wait()
+    # In a later iteration of the loop than the end of this function.
+    asyncio.current_task().add_done_callback(lambda _: loop.call_soon(note, "returned"))
+    return 7
 
 
 @job

@@ -87,6 +87,7 @@ def test_a_child_that_dies_fails_only_its_own_job(
             "ChildProcessError",
             True,
         )
+        assert f"process {project.pids('dying')[-1]} " in view.last_error.message
     assert " in dies" in project.log, "the crash has printed no traceback"
     # Django's task runs again, although it has no retry.
     coterie.advance("2s")

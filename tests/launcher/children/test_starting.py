@@ -115,6 +115,21 @@ def test_an_application_may_change_its_folder_and_the_timeout_of_sockets(project
     assert project.result(job) == 7
 
 
+@pytest.mark.parametrize("project", ["app"], indirect=True)
+def test_an_application_may_remove_a_secret_from_its_environment(project: Project) -> None:
+    project.at_import("os.environ.pop('SECRET')")
+    job = project.put("healthy", {"value": 7})
+    project.burst(SECRET="1")
+    assert project.result(job) == 7
+
+
+def test_an_application_may_have_many_open_files(project: Project) -> None:
+    project.at_import("files = [os.open(os.devnull, os.O_RDONLY) for _ in range(1_100)]")
+    job = project.put("healthy", {"value": 7})
+    project.burst()
+    assert project.result(job) == 7
+
+
 # Threads.
 
 

@@ -77,6 +77,29 @@ def test_an_outcome_counts_although_a_receiver_of_its_signal_is_killed(project: 
     assert "its process was killed" in project.log
 
 
+def test_a_coroutine_that_has_returned_is_done_although_its_thread_is_killed(
+    project: Project,
+) -> None:
+    job = project.put("abandons_a_thread")
+    worker = project.start("--grace", "0s", KILL_AFTER_MS="100")
+    project.pids("returned", 1)
+    worker.terminate()
+    project.check_exit(worker)
+    assert project.result(job) == 7
+
+
+def test_the_log_reports_an_interruption_that_the_parent_has_not_asked_for(
+    project: Project,
+) -> None:
+    """The guard sends the same signal when a lease is about to end."""
+    job = project.put("gated")
+    project.start()
+    os.kill(project.pids("started", 1)[0], signal.SIGUSR2)
+    project.pids("started", 2)
+    until(lambda: "was interrupted, and will run again" in project.log)
+    assert project.tube.job(job).failures == 0
+
+
 def test_a_lost_job_is_interrupted_and_its_worker_continues(
     project: Project, coterie: VirtualCluster
 ) -> None:
@@ -143,6 +166,8 @@ def test_the_guard_ends_a_job_without_its_parent(project: Project, number: int, 
 
 @pytest.mark.parametrize("sender", ["terminal", "systemd"])
 def test_a_running_job_finishes_after_a_signal(project: Project, sender: str) -> None:
+    """The application's own handler would end the worker at once."""
+    project.at_import("import signal, sys; signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))")
     jobs = [project.put("gated"), project.put("runs_a_subprocess")]
     worker = project.start("--concurrency", "2", "--grace", "1h")
     project.pids("started", 1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -94,8 +95,8 @@ def command(
     from coterie.client.workers.reloading import is_reloaded, reload_on_changes
     from coterie.launcher import children
 
-    # Before the import, which can change the working directory and start programs.
-    folder, is_child = Path.cwd(), children.is_child()
+    # Before the import, which can start programs, and change the working directory and the environment.
+    is_child, folder, environ = children.is_child(), Path.cwd(), os.environ.copy()
     if reload and not is_reloaded() and not is_child:
         with _as_usage_error():
             reload_on_changes()
@@ -107,7 +108,7 @@ def command(
         return
     service = _service_for(target, found, tubes, concurrency, max_run_ms)
     if isinstance(found, App) and not threads:
-        children.use_children(service, folder)
+        children.use_children(service, folder, environ)
     if max_jobs or burst:
         _limit(service, max_jobs, burst)
     with exits.on_error("coterie worker"):

@@ -84,6 +84,13 @@ async def on_signals_then_exit(listener: Callable[[], object]) -> AsyncIterator[
         await effect
 
 
+def remove_handlers() -> None:
+    """Remove the program's own handlers, so that `on_signals` gets the signals. Call this in the main thread."""
+    for number, default in DEFAULTS.items():
+        if callable(signal.getsignal(number)):
+            signal.signal(number, default)
+
+
 def is_repeated() -> bool:
     """Return whether there was more than one signal."""
     return len(_received) > 1

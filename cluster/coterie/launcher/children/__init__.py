@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from coterie.client.sync.client import Worker
 from coterie.client.sync.mixins import inner_of
 from coterie.client.sync.portal import is_gevent
 from coterie.client.workers.reloading import own_command
+from coterie.client.workers.signals import remove_handlers
 
 if sys.platform != "win32":
     from coterie.launcher.children.child import Child
@@ -31,20 +33,23 @@ if sys.platform != "win32":
 _VARIABLE = "COTERIE_WORKER_CHILD"
 
 
-def use_children(worker: Worker, folder: Path) -> None:
+def use_children(worker: Worker, folder: Path, environ: Mapping[str, str]) -> None:
     """Let a worker run its jobs in child processes. If that is impossible, log why it uses threads.
 
     In a child, the command has to call `serve` instead. The worker's `run` raises `RuntimeError` if a child cannot start.
 
     Args:
-        folder: the working directory in which this process has started.
+        folder, environ: the working directory and the environment of the children. If possible, pass those
+            from before the import of the application, because each child repeats its changes.
     """
     if sys.platform == "win32":
         log_threads("child processes are not supported on Windows")
     elif is_gevent():
         log_threads("child processes are not supported under gevent")
     else:
-        Children(inner_of(worker), own_command(), os.environ | {_VARIABLE: "1"}, folder)
+        # A handler from the import, such as one that calls `sys.exit`, would leave the jobs no grace time.
+        remove_handlers()
+        Children(inner_of(worker), own_command(), {**environ, _VARIABLE: "1"}, folder)
 
 
 def log_threads(reason: str) -> None:

@@ -28,7 +28,7 @@ from coterie.client.rpc.payloads import failure_of, result_of, traceback_of
 from coterie.client.workers.calls import GiveUp, Handler, check_result, error_of_attempt
 from coterie.client.workers.interruptions import interrupt_function
 from coterie.client.workers.offloading import CALL
-from coterie.client.workers.signals import on_signals
+from coterie.client.workers.signals import on_signals, remove_handlers
 from coterie.client.workers.worker import AsyncWorker, handler_for
 from coterie.errors import LockLost
 from coterie.launcher.children.job import ChildHold, ChildJob
@@ -72,6 +72,7 @@ class Child:
     def serve(self) -> None:
         """Run jobs until this process is interrupted, or the parent has ended."""
         _prepare_output()
+        remove_handlers()
         # systemd sends SIGTERM to all processes, but only the parent knows when the grace time ends.
         with on_signals(lambda: None), closing(self._runner), self._socket, self._input:
             self._reset_signals()
@@ -197,23 +198,21 @@ class _Call:
         CALL.set(ref(self))
         handler = handler_for(worker, self._job)
         try:
-            try:
-                result = handler(self._job)
-                if inspect.isawaitable(result):
-                    result = wait(result)
-            finally:
-                # The function has forked, and has returned in both processes.
-                if os.getpid() != self._pid:
-                    os._exit(0)
+            result = handler(self._job)
+            if inspect.isawaitable(result):
+                result = wait(result)
             check_result(handler, result)
         except BaseException as error:  # noqa: BLE001 - it is the outcome
+            self._exit_if_forked(error)
             return self._after_error(handler, error)
+        self._exit_if_forked(None)
         if self._hold.has_warned:
             return Outcome()
         return Outcome(is_complete=True, result=self._stored(result))
 
     def save_result(self, result: object) -> None:
         """Make sure that the job is done with this result, even if the rest of the handler is killed."""
+        self._exit_if_forked(None)
         self._save(Outcome(is_complete=True, result=self._stored(result)))
 
     def _save(self, outcome: Outcome) -> None:
@@ -221,6 +220,16 @@ class _Call:
 
     def on_cancelled_wait(self, _: object) -> None:
         """Do nothing: after an interruption, the job stays reserved until this process has ended with its threads."""
+
+    def _exit_if_forked(self, error: BaseException | None) -> None:
+        """End a fork that has left the function, with the exit code that it would have in a script."""
+        if os.getpid() == self._pid:
+            return
+        code = error.code if isinstance(error, SystemExit) else error
+        if code is None or isinstance(code, int):
+            os._exit(code or 0)
+        LOG.error("a fork of %s has failed", self._job, exc_info=error)
+        os._exit(1)
 
     def _stored(self, result: object) -> object:
         try:

@@ -346,12 +346,17 @@ class _Child:
                 raise FunctionFailed("TimeoutError", hold.interruption.why, where)
             hold.has_warned = True
         else:
-            raise FunctionFailed("ChildProcessError", f"the process of the job {self._ending}")
+            raise FunctionFailed(
+                "ChildProcessError", f"the job's process {self._guarded.pid} {self._ending}"
+            )
 
     def _note_signal(self, job: AsyncJob) -> None:
         """Interrupt the hold, if the child got its signal from a deadline of the guard or from another process."""
         self.stop()
-        hold_of(job).interrupt("loss", "it was not renewed in time, or its process got SIGUSR2")
+        if (hold := hold_of(job)).interruption is None:
+            why = "it was not renewed in time, or its process got SIGUSR2"
+            LOG.warning("%s was interrupted, and will run again: %s", job, why)
+            hold.interrupt("loss", why)
 
     # Messages.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from argparse import ArgumentParser
 from pathlib import Path
 from typing import Any
@@ -93,7 +94,7 @@ class Command(BackendCommand):
 
     def _use_children(self, worker: Worker) -> None:
         if self._called_from_command_line:
-            children.use_children(worker, Path.cwd())
+            children.use_children(worker, Path.cwd(), os.environ)
         else:
             # A child would repeat the command line of the calling program, such as a test runner.
             children.log_threads("the worker was started with call_command")
