@@ -222,6 +222,19 @@ async def fails_beside_a_task():
 
 
 @job
+async def fails_in_a_stream():
+    async def lines():
+        try:
+            yield
+        finally:
+            await asyncio.sleep(0.1)
+
+    async for _ in lines():
+        note("started")
+        raise KeyError("bolts")
+
+
+@job
 async def abandons_a_thread():
     loop, has_started = asyncio.get_running_loop(), threading.Event()
     loop.run_in_executor(None, lambda: (has_started.set(), wait_for("gate")))

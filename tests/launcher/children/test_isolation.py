@@ -39,7 +39,8 @@ def test_a_call_that_blocks_is_interrupted_at_its_line(project: Project) -> None
 
 def test_a_loop_in_c_is_killed_after_its_limit(project: Project, coterie: VirtualCluster) -> None:
     job = project.put("loops_in_c", max_failures=1 if project.kind == "app" else 25)
-    project.start(LIMIT="2s", KILL_AFTER_MS="1500")
+    project.at_import("children.parent.DUMP_AFTER_MS = 0")
+    project.start(LIMIT="2s", KILL_AFTER_MS="2000")
     view = project.until_free(job)
     assert (view.last_error.type, " in loops_in_c" in view.traceback) == ("TimeoutError", True)
     assert project.are_dead(project.pids("started"))
@@ -126,6 +127,15 @@ def test_the_tasks_of_a_coroutine_that_fails_end_before_its_job_is_free(project:
     project.start()
     assert project.until_free(job).last_error.type == "KeyError"
     assert len(project.pids("cancelled")) == 1
+
+
+def test_an_error_in_a_loop_over_an_async_generator_does_not_replace_its_child(
+    project: Project,
+) -> None:
+    project.put("fails_in_a_stream")
+    project.put("healthy")
+    project.burst()
+    assert project.pids("started", 1) == project.pids("healthy")
 
 
 def test_a_job_that_fills_the_output_does_not_block_the_worker(project: Project) -> None:

@@ -77,6 +77,22 @@ def test_an_outcome_counts_although_a_receiver_of_its_signal_is_killed(project: 
     assert "its process was killed" in project.log
 
 
+@pytest.mark.parametrize("project", ["django"], indirect=True)
+@pytest.mark.parametrize(
+    ("ending", "text"), [("sys.exit", "has failed"), ("os._exit", "exit code 3")]
+)
+def test_a_task_is_done_although_a_receiver_of_its_signal_exits(
+    project: Project, ending: str, text: str
+) -> None:
+    project.at_import(
+        "import sys; from coterie.django.compat import signals\n"
+        f"signals.task_finished.connect(lambda **_: {ending}(3), weak=False)"
+    )
+    job = project.put("healthy", {"value": 7})
+    project.burst()
+    assert (project.result(job), text in project.log) == (7, True)
+
+
 def test_a_coroutine_that_has_returned_is_done_although_its_thread_is_killed(
     project: Project,
 ) -> None:

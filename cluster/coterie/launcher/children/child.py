@@ -33,6 +33,7 @@ from coterie.client.workers.worker import AsyncWorker, handler_for
 from coterie.errors import LockLost
 from coterie.launcher.children.job import ChildHold, ChildJob
 from coterie.launcher.children.messages import (
+    DUMP_STACKS,
     INTERRUPT,
     STACKS_VARIABLE,
     Answer,
@@ -59,8 +60,6 @@ class Child:
         self._worker = worker
         self._socket = _take_stdin()
         self._input = self._socket.makefile("rb")
-        self._stacks = int(os.environ.pop(STACKS_VARIABLE))
-        os.set_inheritable(self._stacks, False)
         # All coroutines share one loop, so they can share connections. With a factory, it is not the thread's
         # default loop, which a plain function could close.
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
@@ -87,11 +86,7 @@ class Child:
     def _reset_signals(self) -> None:
         """Undo the changes of the last function that would hurt the next one."""
         signal.alarm(0)
-        if signal.getsignal(INTERRUPT) != self._on_signal:
-            faulthandler.unregister(INTERRUPT)
-            signal.signal(INTERRUPT, self._on_signal)
-            # This handler also runs inside a call in C, which only SIGKILL can end.
-            faulthandler.register(INTERRUPT, self._stacks, chain=True)
+        signal.signal(INTERRUPT, self._on_signal)
 
     def _on_signal(self, _: int, frame: FrameType | None) -> None:
         if self._is_signalled:
@@ -127,7 +122,10 @@ class Child:
             # If one part of a `gather` raises, the others would continue beside the retry. Some new tasks may
             # belong to a shared connection, which a cancellation would break, so the whole process ends.
             new = asyncio.all_tasks(loop) - before
-            self._has_stray_tasks = any(not each.cancelling() for each in new)
+            # A task without a coroutine only closes an async generator that the error has left.
+            self._has_stray_tasks = any(
+                inspect.iscoroutine(each.get_coro()) and not each.cancelling() for each in new
+            )
             raise
 
     def _await(self, awaitable: Awaitable[object]) -> object:
@@ -188,6 +186,7 @@ class _Call:
     """
 
     give_up: GiveUp | None = None
+    _saved: Outcome | None = None
 
     def __init__(self, job: ChildJob, hold: ChildHold, send: Callable[[bytes], None]):
         self._job, self._hold, self._send = job, hold, send
@@ -204,7 +203,13 @@ class _Call:
             check_result(handler, result)
         except BaseException as error:  # noqa: BLE001 - it is the outcome
             self._exit_if_forked(error)
-            return self._after_error(handler, error)
+            if self._saved is None:
+                return self._after_error(handler, error)
+            # For example, a receiver of Django's signal has called `sys.exit`.
+            LOG.error(
+                "%s is done, but the code after its function has failed", self._job, exc_info=error
+            )
+            return self._saved
         self._exit_if_forked(None)
         if self._hold.has_warned:
             return Outcome()
@@ -216,6 +221,7 @@ class _Call:
         self._save(Outcome(is_complete=True, result=self._stored(result)))
 
     def _save(self, outcome: Outcome) -> None:
+        self._saved = outcome
         self._send(msgspec.structs.replace(outcome, is_provisional=True).encoded())
 
     def on_cancelled_wait(self, _: object) -> None:
@@ -290,7 +296,11 @@ def _take_stdin() -> socket.socket:
 
 
 def _prepare_output() -> None:
-    """Make sure that the death of this process loses no printed line, and that a crash prints a traceback."""
+    """Make sure that the death of this process loses no printed line, and shows where the job was."""
+    stacks = int(os.environ.pop(STACKS_VARIABLE))
+    os.set_inheritable(stacks, False)
+    # Unlike a handler in Python, this one also runs inside a call in C.
+    faulthandler.register(DUMP_STACKS, stacks)
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
     # The application may have replaced or closed `sys.stderr`.

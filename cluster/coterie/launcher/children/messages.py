@@ -20,7 +20,8 @@ from coterie.client.rpc.responses import Reservation
 
 # Interrupts a child. Not SIGTERM, which systemd sends to all processes at the start of the grace time.
 INTERRUPT = signal.SIGUSR2
-# In the environment of a child: the descriptor of a pipe, into which it writes its stacks at that signal.
+# Lets a child write the stacks of its threads into a pipe, whose descriptor is in this variable of its environment.
+DUMP_STACKS = signal.SIGQUIT
 STACKS_VARIABLE = "COTERIE_WORKER_STACKS"
 
 

@@ -34,6 +34,7 @@ from coterie.client.workers.service import is_stopped
 from coterie.client.workers.supervisor import Phase, Supervisor
 from coterie.client.workers.worker import AsyncWorker, delegate_jobs, set_concurrency
 from coterie.launcher.children.messages import (
+    DUMP_STACKS,
     INTERRUPT,
     STACKS_VARIABLE,
     Answer,
@@ -54,6 +55,8 @@ from coterie.version import __version__
 
 # The time between an interruption and SIGKILL. With the grace time, it is less than the 30 s of Kubernetes.
 KILL_AFTER_MS = 3_000
+# When an interrupted child is asked for its stacks. Not earlier, because that can crash one with busy threads.
+DUMP_AFTER_MS = 2_500
 # After this time, the log reports a child that is not ready yet.
 SLOW_START_S = 60.0
 # Far more than a result or a traceback needs as JSON.
@@ -187,7 +190,7 @@ class _Child:
     # How it has ended, when none of its processes is left.
     _ending: str | None = None
     _was_stopped_by_guard = False
-    # The stacks of its threads at its interruption.
+    # The stacks of its threads just before it was killed.
     _stacks = ""
 
     # The current job.
@@ -219,8 +222,15 @@ class _Child:
 
     def stop(self) -> None:
         """Interrupt it, and let the guard kill its processes unless they end in time."""
+        if not self._is_stopped and self._job is not None:
+            asyncio.get_running_loop().call_later(DUMP_AFTER_MS / 1_000, self._ask_for_stacks)
         self._is_stopped = True
         self._guarded.update_deadlines()
+
+    def _ask_for_stacks(self) -> None:
+        if self._job is not None and not self._has_finished and self._guarded.pid is not None:
+            with suppress(ProcessLookupError, PermissionError):
+                os.kill(self._guarded.pid, DUMP_STACKS)
 
     # The process.
 
@@ -296,8 +306,10 @@ class _Child:
             self._send(Work(reservation=reservation, body=body, status=_status_of(job)))
             await self._until(lambda: self._has_finished or self._ending is not None)
             if self._has_started and not self._has_finished and self._was_stopped_by_guard:
-                text = "%s did not end after its interruption, so its process was killed. It was here:\n%s"
-                LOG.warning(text, job, self._stacks.rstrip())
+                text = "%s did not end after its interruption, so its process was killed%s"
+                LOG.warning(text, job, self._stacks and f". It was here:\n{self._stacks.rstrip()}")
+            elif self._outcome is not None and self._outcome.is_provisional:
+                LOG.error("%s has ended, but then its process %s", job, self._ending)
             if self._outcome is not None and self._outcome.is_complete and not self._deferred_end:
                 return payload_in(self._outcome.result)
             if not self.is_usable:
