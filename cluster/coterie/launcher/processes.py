@@ -208,6 +208,16 @@ class Guarded:
             self._writer.write(json.dumps(message).encode() + b"\n")
 
 
+async def until_readable(source: socket.socket | IO[str]) -> None:
+    """Wait until a socket or a terminal has input, without reading it."""
+    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(source, readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(source)
+
+
 def signal_group(group: int, number: int) -> None:
     """Send a signal to a process group, unless it has ended."""
     with contextlib.suppress(ProcessLookupError):

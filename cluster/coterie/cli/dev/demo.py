@@ -262,12 +262,9 @@ async def _run_ready_jobs(app: App) -> None:
 
 async def _until_enter() -> None:
     """Wait for a line from the terminal. Unlike a thread that reads it, Ctrl-C can cancel this."""
-    loop, pressed = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(sys.stdin, pressed.set)
-    try:
-        await pressed.wait()
-    finally:
-        loop.remove_reader(sys.stdin)
+    from coterie.launcher.processes import until_readable
+
+    await until_readable(sys.stdin)
     sys.stdin.readline()
 
 

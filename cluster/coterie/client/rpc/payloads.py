@@ -142,7 +142,7 @@ def failure_of(error: BaseException | None) -> dict[str, str] | None:
         message = str(error)
     except Exception:  # noqa: BLE001 - a broken __str__ must not prevent the release
         message = "(the message of this exception cannot be read)"
-    if (command := _failed_command(error)) and command.detail:
+    if (command := failed_command(error)) and command.detail:
         message += f": {command.detail}"
     return {
         "type": error.kind if isinstance(error, FunctionFailed) else type(error).__name__,
@@ -154,7 +154,7 @@ def failure_of(error: BaseException | None) -> dict[str, str] | None:
 
 def traceback_of(error: BaseException | None) -> str | None:
     """Return the traceback of an error, without the frames that have called the handler."""
-    if command := _failed_command(error):
+    if command := failed_command(error):
         return command.output or None
     # A long message must not displace the frames.
     parts = [part[:_MESSAGE_LENGTH_MAX].rstrip("\n") + "\n" for part in _parts_of(error)]
@@ -174,7 +174,7 @@ def _parts_of(error: BaseException | None) -> list[str]:
     return []
 
 
-def _failed_command(error: BaseException | None) -> CommandFailed | None:
+def failed_command(error: BaseException | None) -> CommandFailed | None:
     """Return the failure of a command, also if it is the cause of a time limit's error."""
     cause = error.__cause__ if isinstance(error, TimeoutError) else error
     return cause if isinstance(cause, CommandFailed) else None

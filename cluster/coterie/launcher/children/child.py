@@ -44,6 +44,7 @@ from coterie.launcher.children.messages import (
     WillCount,
     Work,
 )
+from coterie.launcher.processes import until_readable
 from coterie.version import __version__
 
 _STARTED = Started().encoded()
@@ -140,16 +141,8 @@ class Child:
     def _next_job(self) -> bytes:
         if self._has_loop:
             # A coroutine may have left tasks that keep its connections and sessions alive.
-            self._await(self._until_readable())
+            self._await(until_readable(self._socket))
         return self._receive()
-
-    async def _until_readable(self) -> None:
-        loop, readable = asyncio.get_running_loop(), asyncio.Event()
-        loop.add_reader(self._socket, readable.set)
-        try:
-            await readable.wait()
-        finally:
-            loop.remove_reader(self._socket)
 
     def _ask(self, hold: ChildHold, question: Question) -> Any:
         with self._asking:
@@ -213,7 +206,7 @@ class _Call:
         self._exit_if_forked(None)
         if self._hold.has_warned:
             return Outcome()
-        return Outcome(is_complete=True, result=self._stored(result))
+        return self._saved or Outcome(is_complete=True, result=self._stored(result))
 
     def save_result(self, result: object) -> None:
         """Make sure that the job is done with this result, even if the rest of the handler is killed."""
@@ -248,7 +241,7 @@ class _Call:
     def _after_error(self, handler: Handler[Any], raised: BaseException) -> Outcome:
         job, interruption = self._job, self._hold.interruption
         if interruption is not None and interruption.reason != "limit":
-            # For example, the rollback has failed, because the outage has reached the database too.
+            # The clean-up may raise its own error, such as a rollback during an outage. That is not the job's fault.
             if isinstance(raised, Exception) and not isinstance(raised, LockLost):
                 LOG.warning("%s was interrupted, so its error is not counted", job, exc_info=raised)
             return Outcome()

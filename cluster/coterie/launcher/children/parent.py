@@ -332,7 +332,7 @@ class _Child:
                 self.stop()
 
     async def _end_incomplete(self, job: AsyncJob) -> None:
-        """End a job whose function has not completed, or tell the worker how to end it.
+        """Handle an attempt that is not complete. The worker ends the job, unless this method has.
 
         Raises:
             FunctionFailed: the function has raised an error, or its process has died.
