@@ -1307,13 +1307,15 @@ type CancelJobByKey struct {
 	Tube string `json:"-"`
 	// key of the job
 	Key string `json:"-"`
+	// if the job is reserved, ask its worker to stop
+	Running bool `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 }
 
 // Request implements [Operation].
 func (o CancelJobByKey) Request() (Request, *Cancelled) {
-	return Request{Method: "DELETE", Path: "/v1/tubes/{tube}/jobs", Operation: "cancelJobByKey", IdempotencyKey: o.IdempotencyKey}.with(param{"tube", o.Tube}, param{"key", o.Key}), new(Cancelled)
+	return Request{Method: "DELETE", Path: "/v1/tubes/{tube}/jobs", Operation: "cancelJobByKey", IdempotencyKey: o.IdempotencyKey}.with(param{"tube", o.Tube}, param{"key", o.Key}, param{"running", o.Running}), new(Cancelled)
 }
 
 // ListJobs is the operation GET /v1/tubes/{tube}/jobs. List or search the jobs of a tube.
@@ -1550,19 +1552,21 @@ func (o TouchJob) Request() (Request, *Touched) {
 	return Request{Method: "POST", Path: "/v1/jobs/{job}/touch", Operation: "touchJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true, Renews: true}.with(param{"job", o.Job}), new(Touched)
 }
 
-// CancelJob is the operation DELETE /v1/jobs/{job}. Cancel a job unless it is reserved; the response
-// shows which of the two was the case.
+// CancelJob is the operation DELETE /v1/jobs/{job}. Cancel a job unless it is reserved; with
+// `running`, ask the worker of a reserved job to stop.
 type CancelJob struct {
 	Job int64 `json:"-"`
 	// tube that the job must belong to
 	Tube string `json:"-"`
+	// if the job is reserved, ask its worker to stop
+	Running bool `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 }
 
 // Request implements [Operation].
 func (o CancelJob) Request() (Request, *Cancelled) {
-	return Request{Method: "DELETE", Path: "/v1/jobs/{job}", Operation: "cancelJob", IdempotencyKey: o.IdempotencyKey}.with(param{"job", o.Job}, param{"tube", o.Tube}), new(Cancelled)
+	return Request{Method: "DELETE", Path: "/v1/jobs/{job}", Operation: "cancelJob", IdempotencyKey: o.IdempotencyKey}.with(param{"job", o.Job}, param{"tube", o.Tube}, param{"running", o.Running}), new(Cancelled)
 }
 
 // GetJob is the operation GET /v1/jobs/{job}. Show a job: its state, its body, its history, its
@@ -2686,14 +2690,16 @@ type BlockerView struct {
 // Cancelled is a schema of the API. `cancelled`: the job was not reserved, and never will be.
 //
 // Otherwise, it is reserved, for at most `expires_in_ms` unless its worker touches it, or it does not
-// exist. `job` is null if no job has the key.
+// exist. `job` is null if no job has the key. `cancel_requested`: the request had `running`, and the
+// worker is asked to stop. Its function may still run, and even succeed.
 type Cancelled struct {
 	// id of the job
 	Job       *int64 `json:"job"`
 	Cancelled bool   `json:"cancelled"`
 	State     string `json:"state"`
 	// milliseconds
-	ExpiresInMs *int64 `json:"expires_in_ms"`
+	ExpiresInMs     *int64 `json:"expires_in_ms"`
+	CancelRequested bool   `json:"cancel_requested"`
 }
 
 // ClaimWaiter is a schema of the API. One request in the queue, for any ticket or a certain one.
@@ -3138,6 +3144,8 @@ type JobIdPage struct {
 
 // JobMoved is a schema of the API. The job's tube and state. A delayed or retrying job is ready after
 // `ready_in_ms`.
+//
+// The job is `cancelled` if a client has requested that while it was reserved.
 type JobMoved struct {
 	// id of the job
 	Job   int64  `json:"job"`
@@ -3241,7 +3249,8 @@ type JobTotals struct {
 // that has the key of a failed one, which therefore cannot be retried. `suspect`: its workers keep
 // dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put.
 // `due_at_ms`: its date, the time of its schedule, or the end of its first delay. Both are in
-// milliseconds since 1970, and never change.
+// milliseconds since 1970, and never change. `cancel_requested`: the job is reserved, and its worker
+// is asked to stop.
 type JobView struct {
 	// id of the job
 	Job   int64  `json:"job"`
@@ -3286,8 +3295,9 @@ type JobView struct {
 	// id of the job
 	BlockedBy *int64 `json:"blocked_by"`
 	// the schedule that has put the job
-	Schedule string `json:"schedule"`
-	Suspect  bool   `json:"suspect"`
+	Schedule        string `json:"schedule"`
+	Suspect         bool   `json:"suspect"`
+	CancelRequested bool   `json:"cancel_requested"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
@@ -4793,14 +4803,16 @@ type TooMuchWork struct {
 // again.
 //
 // With a session, this is at most the time until the session expires. A touch does not renew the
-// session.
+// session. `cancel_requested`: a client has cancelled the job. Stop its work, keep touching it until
+// the work has stopped, and then release it.
 type Touched struct {
 	// id of the job
 	Job  int64  `json:"job"`
 	Tube string `json:"tube"`
 	// milliseconds
-	ExpiresInMs int64  `json:"expires_in_ms"`
-	State       string `json:"state"`
+	ExpiresInMs     int64  `json:"expires_in_ms"`
+	CancelRequested bool   `json:"cancel_requested"`
+	State           string `json:"state"`
 }
 
 // Trends is a schema of the API. Series of at most 120 points, `step_ms` apart, from `start_ms` since

@@ -1452,12 +1452,12 @@ export type AttemptError = {
   /** default: the name or id of the session */
   worker?: string | null;
 };
-/** The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`. */
+/** The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`. The job is `cancelled` if a client has requested that while it was reserved. */
 export type JobMoved = {
   /** id of the job */
   job: number;
   tube: string;
-  state: "delayed" | "failed" | "ready" | "reserved" | "retrying";
+  state: "cancelled" | "delayed" | "failed" | "ready" | "reserved" | "retrying";
   /** milliseconds */
   ready_in_ms: number;
 };
@@ -1478,16 +1478,17 @@ export type TouchJob = {
   /** fencing token of the grant */
   token: number;
 };
-/** The reservation ends after `expires_in_ms` unless it is touched again. With a session, this is at most the time until the session expires. A touch does not renew the session. */
+/** The reservation ends after `expires_in_ms` unless it is touched again. With a session, this is at most the time until the session expires. A touch does not renew the session. `cancel_requested`: a client has cancelled the job. Stop its work, keep touching it until the work has stopped, and then release it. */
 export type Touched = {
   /** id of the job */
   job: number;
   tube: string;
   /** milliseconds */
   expires_in_ms: number;
+  cancel_requested: boolean;
   state: "reserved";
 };
-/** `cancelled`: the job was not reserved, and never will be. Otherwise, it is reserved, for at most `expires_in_ms` unless its worker touches it, or it does not exist. `job` is null if no job has the key. */
+/** `cancelled`: the job was not reserved, and never will be. Otherwise, it is reserved, for at most `expires_in_ms` unless its worker touches it, or it does not exist. `job` is null if no job has the key. `cancel_requested`: the request had `running`, and the worker is asked to stop. Its function may still run, and even succeed. */
 export type Cancelled = {
   /** id of the job */
   job: number | null;
@@ -1495,8 +1496,9 @@ export type Cancelled = {
   state: "gone" | "reserved";
   /** milliseconds */
   expires_in_ms: number | null;
+  cancel_requested: boolean;
 };
-/** One job. `time_left_ms`: until a delayed or retrying job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `manual_retries` counts the requests that have retried the job. `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for, or the job that has the key of a failed one, which therefore cannot be retried. `suspect`: its workers keep dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put. `due_at_ms`: its date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change. */
+/** One job. `time_left_ms`: until a delayed or retrying job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `manual_retries` counts the requests that have retried the job. `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for, or the job that has the key of a failed one, which therefore cannot be retried. `suspect`: its workers keep dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put. `due_at_ms`: its date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change. `cancel_requested`: the job is reserved, and its worker is asked to stop. */
 export type JobView = {
   /** id of the job */
   job: number;
@@ -1543,6 +1545,7 @@ export type JobView = {
   /** the schedule that has put the job */
   schedule: string | null;
   suspect: boolean;
+  cancel_requested: boolean;
   /** its owner; absent if access control was off at its creation */
   principal?: string;
 };
@@ -2930,17 +2933,19 @@ export type TouchJobCommand = {
   /** fencing token of the grant */
   token: number;
 };
-/** Cancel a job unless it is reserved; the response shows which of the two was the case. */
+/** Cancel a job unless it is reserved; with `running`, ask the worker of a reserved job to stop. */
 export type CancelJobCommand = {
   call: "cancelJob";
   job: number;
   tube?: string;
+  running?: boolean;
 };
 /** Cancel the job of a tube that has this key, or else the newest failed job that had it. */
 export type CancelJobByKeyCommand = {
   call: "cancelJobByKey";
   tube: string;
   key: string;
+  running?: boolean;
 };
 /** Delete jobs of a tube, including reserved ones; repeat it while some are `left`. */
 export type PurgeTubeCommand = {
@@ -4120,6 +4125,8 @@ export interface Operations {
       tube: string;
       /** key of the job */
       key: string;
+      /** if the job is reserved, ask its worker to stop */
+      running?: boolean;
     };
     response: Cancelled;
   };
@@ -4219,7 +4226,7 @@ export interface Operations {
     }) & TouchJob;
     response: Touched;
   };
-  /** Cancel a job unless it is reserved; the response shows which of the two was the case. */
+  /** Cancel a job unless it is reserved; with `running`, ask the worker of a reserved job to stop. */
   cancelJob: {
     call: "DELETE /v1/jobs/{job}";
     request: {
@@ -4227,6 +4234,8 @@ export interface Operations {
       job: number | string;
       /** tube that the job must belong to */
       tube?: string;
+      /** if the job is reserved, ask its worker to stop */
+      running?: boolean;
     };
     response: Cancelled;
   };
@@ -4856,7 +4865,7 @@ export const routes = {
   rotateAdmissionKey: {"call": "POST /v1/rooms/{room}/key/rotate", "body": true},
   listRooms: {"call": "GET /v1/rooms", "query": ["prefix", "after", "limit", "consistency"]},
   putJob: {"call": "POST /v1/tubes/{tube}/jobs", "body": true},
-  cancelJobByKey: {"call": "DELETE /v1/tubes/{tube}/jobs", "query": ["key"]},
+  cancelJobByKey: {"call": "DELETE /v1/tubes/{tube}/jobs", "query": ["key", "running"]},
   listJobs: {"call": "GET /v1/tubes/{tube}/jobs", "query": ["id", "key", "state", "name", "error", "search", "after", "limit", "consistency"]},
   reserveJobs: {"call": "POST /v1/tubes/{tube}/reserve", "body": true},
   reserveFromTubes: {"call": "POST /v1/reserve", "body": true},
@@ -4866,7 +4875,7 @@ export const routes = {
   releaseJob: {"call": "POST /v1/jobs/{job}/release", "body": true, "urgent": true},
   failJob: {"call": "POST /v1/jobs/{job}/fail", "body": true, "urgent": true},
   touchJob: {"call": "POST /v1/jobs/{job}/touch", "body": true, "renews": true, "urgent": true},
-  cancelJob: {"call": "DELETE /v1/jobs/{job}", "query": ["tube"]},
+  cancelJob: {"call": "DELETE /v1/jobs/{job}", "query": ["tube", "running"]},
   getJob: {"call": "GET /v1/jobs/{job}", "query": ["wait", "tube", "consistency"]},
   listJobIds: {"call": "GET /v1/tubes/{tube}/ids", "query": ["id", "key", "state", "name", "error", "search", "after", "consistency"]},
   listFailures: {"call": "GET /v1/tubes/{tube}/failures", "query": ["limit", "consistency"]},

@@ -55,6 +55,7 @@ from coterie.api.schema.operations import (
     Body,
     Nothing,
     Query,
+    parse_switch,
     parse_text,
     read,
     write,
@@ -374,10 +375,15 @@ class KickTube(Command, frozen=True, tag=88):
 
 
 class CancelJob(Command, frozen=True, tag=89):
-    """Cancel a job unless it is reserved; the response shows which of the two was the case."""
+    """Cancel a job unless it is reserved; with `running`, ask the worker of a reserved job to stop.
+
+    The job then stays reserved until its worker has stopped. If the worker still deletes it, it is done. After any
+    other end of the reservation, it is cancelled.
+    """
 
     job: JobId
     tube: Name | None = None
+    running: bool = False
 
 
 class CancelKey(Command, frozen=True, tag=90):
@@ -385,6 +391,7 @@ class CancelKey(Command, frozen=True, tag=90):
 
     tube: Name
     key: JobKey
+    running: bool = False
 
 
 class PauseTube(Command, frozen=True, tag=91):
@@ -730,13 +737,16 @@ class OneReserved(Outcome, frozen=True, tag=82):
 
 
 class JobMoved(Outcome, frozen=True, tag=83):
-    """The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`."""
+    """The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`.
+
+    The job is `cancelled` if a client has requested that while it was reserved.
+    """
 
     countdowns: ClassVar[tuple[str, ...]] = ("ready_in_ms",)
 
     job: JobId
     tube: str
-    state: JobState
+    state: Literal[JobState, "cancelled"]
     ready_in_ms: Ms = 0
 
 
@@ -744,6 +754,8 @@ class Touched(Outcome, frozen=True, tag=84):
     """The reservation ends after `expires_in_ms` unless it is touched again.
 
     With a session, this is at most the time until the session expires. A touch does not renew the session.
+    `cancel_requested`: a client has cancelled the job. Stop its work, keep touching it until the work has stopped, and
+    then release it.
     """
 
     state: ClassVar[Literal["reserved"]] = "reserved"
@@ -751,6 +763,7 @@ class Touched(Outcome, frozen=True, tag=84):
     job: JobId
     tube: str
     expires_in_ms: Ms
+    cancel_requested: bool = False
 
 
 class JobDeleted(Outcome, frozen=True, tag=85):
@@ -784,7 +797,8 @@ class Cancelled(Outcome, frozen=True, tag=86):
     """`cancelled`: the job was not reserved, and never will be.
 
     Otherwise, it is reserved, for at most `expires_in_ms` unless its worker touches it, or it does not
-    exist. `job` is null if no job has the key.
+    exist. `job` is null if no job has the key. `cancel_requested`: the request had `running`, and the worker is asked
+    to stop. Its function may still run, and even succeed.
     """
 
     countdowns: ClassVar[tuple[str, ...]] = ("expires_in_ms",)
@@ -793,10 +807,11 @@ class Cancelled(Outcome, frozen=True, tag=86):
     cancelled: bool
     state: Literal["gone", "reserved"]
     expires_in_ms: Ms | None
+    cancel_requested: bool = False
 
     @property
     def changed_nothing(self) -> bool:
-        return not self.cancelled
+        return not (self.cancelled or self.cancel_requested)
 
 
 class TubeKicked(Outcome, frozen=True, tag=87):
@@ -959,6 +974,7 @@ class JobView(msgspec.Struct, frozen=True):
     failed one, which therefore cannot be retried. `suspect`: its workers keep
     dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put. `due_at_ms`: its
     date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
+    `cancel_requested`: the job is reserved, and its worker is asked to stop.
     """
 
     # The token finishes the job, so only its worker gets it.
@@ -1001,6 +1017,7 @@ class JobView(msgspec.Struct, frozen=True):
     blocked_by: JobId | None = None
     schedule: Annotated[str, Meta(description="the schedule that has put the job")] | None = None
     suspect: bool = False
+    cancel_requested: bool = False
     principal: Owner = msgspec.UNSET
 
 
@@ -1196,6 +1213,13 @@ _STATE: Final = Query(
     "state of the job",
 )
 _TUBE: Final = Query("tube", _parse_key, None, NAME_SCHEMA, "tube that the job must belong to")
+_RUNNING: Final = Query(
+    "running",
+    parse_switch,
+    False,
+    {"type": "boolean", "default": False},
+    "if the job is reserved, ask its worker to stop",
+)
 KEY: Final = Query("key", _parse_key, None, NAME_SCHEMA, "key of the job")
 SELECTOR: Final = (
     _list_query(
@@ -1286,7 +1310,14 @@ OPERATIONS = (
     write("POST /v1/jobs/{job}/release", ReleaseJob, JobMoved, *_HELD, body=ReleaseJobBody),
     write("POST /v1/jobs/{job}/fail", FailJob, JobMoved, *_HELD, body=FailJobBody),
     write("POST /v1/jobs/{job}/touch", TouchJob, Touched, *_HELD, Revoked),
-    write("DELETE /v1/jobs/{job}", CancelJob, Cancelled, JobNotFound, body=Nothing, query=(_TUBE,)),
+    write(
+        "DELETE /v1/jobs/{job}",
+        CancelJob,
+        Cancelled,
+        JobNotFound,
+        body=Nothing,
+        query=(_TUBE, _RUNNING),
+    ),
     read(
         "GET /v1/jobs/{job}",
         JobView,
@@ -1299,7 +1330,7 @@ OPERATIONS = (
         CancelKey,
         Cancelled,
         body=Nothing,
-        query=(KEY._replace(is_required=True),),
+        query=(KEY._replace(is_required=True), _RUNNING),
     ),
     read(
         "GET /v1/tubes/{tube}/jobs",

@@ -117,6 +117,8 @@ def _row(job: FieldValues) -> FieldValues:
         state += f", blocked by {job['blocked_by']}"
     if job["suspect"]:
         state += ", suspect"
+    if job["cancel_requested"]:
+        state += ", cancel requested"
     text = error and _error_text(error["type"], error["message"])
     return job | {"state": state, "arguments": _arguments(job), "error": text}
 

@@ -36,6 +36,13 @@ _JOBS = part("job", is_many=True)
 _STATE = option("state", "State of the jobs.", location="query", kind=STATES, default="ready")
 ERROR = option("error", "Why the attempt failed. Without this option, it does not count as failed.")
 _COLUMNS = ("job", "tube", "state")
+_CANCEL_COLUMNS = ("job", "cancelled", "state", "expires_in_ms", "cancel_requested")
+_RUNNING = option(
+    "running",
+    "If the job is reserved, ask its worker to stop. This does not wait for the worker.",
+    location="query",
+    kind="switch",
+)
 RETRY_OPTIONS = (
     CliParameter(
         name="retry",
@@ -106,6 +113,20 @@ def _awaiting_success(verb: Verb, values: dict[str, Any]) -> Verb:
     if values["wait"] is None:
         return verb
     return replace(verb, success=lambda job: job["state"] == "done")
+
+
+def _is_cancel_accepted(response: dict[str, Any]) -> bool:
+    return bool(response["cancelled"] or response["cancel_requested"])
+
+
+def _note_running_job(_: BlockingClient, __: object, response: dict[str, Any]) -> str:
+    """Return the next step after a cancel of a reserved job."""
+    if response["state"] != "reserved":
+        return ""
+    job = response["job"]
+    if response["cancel_requested"]:
+        return f"Job {job} runs until its worker has stopped it. To wait for that, run: coterie jobs show {job} --wait 1m"
+    return f"A worker has job {job}. To ask that worker to stop, add --running."
 
 
 def _note_empty_tube(client: BlockingClient, values: dict[str, Any], _: object) -> str:
@@ -326,12 +347,16 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="cancel",
-            summary="Cancel jobs that are not reserved; exit code 1 if one is.",
+            summary="Cancel jobs; exit code 1 if one is gone, or is reserved and --running is not given.",
+            details="JOB is the id of a job, or the result id of a Django task. With --running, a "
+            "reserved job stays reserved until its function has ended. It is then cancelled, unless "
+            "the function has still succeeded.",
             operation=operations.cancel_job,
-            parameters=(_JOBS,),
+            parameters=(_JOBS, _RUNNING),
             one_request_per="job",
-            success="cancelled",
-            columns=("job", "cancelled", "state", "expires_in_ms"),
+            success=_is_cancel_accepted,
+            columns=_CANCEL_COLUMNS,
+            footer=_note_running_job,
             id_field="job",
             examples=(
                 "LATER=$(coterie jobs put mail soon --delay 1h -o name)",
@@ -341,9 +366,10 @@ GROUP = PrimitiveCommand(
         Verb(
             name="cancel-key",
             operation=operations.cancel_job_by_key,
-            parameters=(CliParameter(name="key", location="query", is_required=True),),
-            success="cancelled",
-            columns=("job", "cancelled", "state", "expires_in_ms"),
+            parameters=(CliParameter(name="key", location="query", is_required=True), _RUNNING),
+            success=_is_cancel_accepted,
+            columns=_CANCEL_COLUMNS,
+            footer=_note_running_job,
             id_field="job",
             examples=(
                 'coterie jobs put mail "welcome kim" --job-key kim',

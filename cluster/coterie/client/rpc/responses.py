@@ -625,7 +625,10 @@ class JobsDeleted(Result, frozen=True, kw_only=True):
 
 
 class JobMoved(Result, frozen=True, kw_only=True):
-    """The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`."""
+    """The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`.
+
+    The job is `cancelled` if a client has requested that while it was reserved.
+    """
 
     job: int
     tube: str
@@ -637,11 +640,14 @@ class Touched(Result, frozen=True, kw_only=True):
     """The reservation ends after `expires_in_ms` unless it is touched again.
 
     With a session, this is at most the time until the session expires. A touch does not renew the session.
+    `cancel_requested`: a client has cancelled the job. Stop its work, keep touching it until the work has stopped, and
+    then release it.
     """
 
     job: int
     tube: str
     expires_in_ms: int
+    cancel_requested: bool
     state: str
 
 
@@ -649,13 +655,15 @@ class Cancelled(Result, frozen=True, kw_only=True):
     """`cancelled`: the job was not reserved, and never will be.
 
     Otherwise, it is reserved, for at most `expires_in_ms` unless its worker touches it, or it does not
-    exist. `job` is null if no job has the key.
+    exist. `job` is null if no job has the key. `cancel_requested`: the request had `running`, and the worker is asked
+    to stop. Its function may still run, and even succeed.
     """
 
     job: int | None = None
     cancelled: bool
     state: str
     expires_in_ms: int | None = None
+    cancel_requested: bool
 
 
 class LastError(Result, frozen=True, kw_only=True):
@@ -693,6 +701,7 @@ class JobView(Result, frozen=True, kw_only=True):
     failed one, which therefore cannot be retried. `suspect`: its workers keep
     dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put. `due_at_ms`: its
     date, the time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never change.
+    `cancel_requested`: the job is reserved, and its worker is asked to stop.
     """
 
     job: int
@@ -727,6 +736,7 @@ class JobView(Result, frozen=True, kw_only=True):
     blocked_by: int | None = None
     schedule: str | None = None
     suspect: bool
+    cancel_requested: bool
     principal: str | None = None
 
 

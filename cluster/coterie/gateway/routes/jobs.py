@@ -194,7 +194,7 @@ def _traceback(body: ReleaseJobBody | FailJobBody) -> str | None:
 
 def cancel(request: ParsedRequest) -> CancelJob:
     """Return the command that cancels a job."""
-    return CancelJob(*_job_and_tube(request))
+    return CancelJob(*_job_and_tube(request), request.query["running"])
 
 
 def _job_and_tube(request: ParsedRequest) -> tuple[int, str | None]:
@@ -208,7 +208,7 @@ def cancel_key(request: ParsedRequest) -> CancelKey:
     key = request.query["key"]
     if key is None:
         raise bad_request("key", "is missing, and required")
-    return CancelKey(name_in(request, "tube"), check_name(key, "key"))
+    return CancelKey(name_in(request, "tube"), check_name(key, "key"), request.query["running"])
 
 
 def _delay(body: PutJobBody | ReleaseJobBody) -> tuple[int | None, int | None]:

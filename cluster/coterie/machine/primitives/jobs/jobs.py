@@ -4,7 +4,11 @@ A job is ready, delayed, reserved, retrying or failed, and never leaves its tube
 priority, then of their due times (`order.py`). At the same priority, the tubes that a worker names take turns. If there is none, workers wait
 in order of arrival. A reservation has a token and lasts for the TTR of the job unless it is touched.
 Commands about a reserved job require the token. If a reservation ends before the job is deleted, the job
-is ready again: delivery is at least once. A cancelled job was not reserved, and never will be.
+is ready again: delivery is at least once.
+
+A cancelled job is never reserved again. A cancel does not take a job from its worker, because the function would
+continue beside the next job of its group. With `running`, it asks the worker to stop, in the response to each touch.
+A delete then still makes the job done, and any other end of the reservation cancels it.
 
 An attempt fails if its worker reports an error, exceeds the TTR, or lets its session expire. The job
 counts these failures and keeps the last error. It is *retrying* during its backoff. After too many failures
@@ -30,7 +34,7 @@ from itertools import chain, islice
 from msgspec.structs import asdict, replace
 
 from coterie.api import limits
-from coterie.api.failures import SESSION_EXPIRED
+from coterie.api.failures import SESSION_EXPIRED, Failure
 from coterie.api.jobs import (
     DEFAULT_RETRIED_STATES,
     LISTED_STATES,
@@ -101,6 +105,7 @@ from coterie.machine.primitives.jobs.tubes import (
     READY,
     TIMED,
     Job,
+    Reservation,
     Taker,
     TubeQueueEntry,
     content_bytes,
@@ -321,20 +326,25 @@ class Jobs(WallTimePrimitive):
             return refusal
         store = self.store
         job = store.jobs[command.job]
+        if store.cancel_if_requested(job):
+            return _cancelled(job)
         reservation = store.end_reservation(job)
         if command.priority is not None:
             job.priority = command.priority
         job.counters.releases += 1
         job.counters.deaths = 0
         store.emit("released", job, reservation)
+        if command.error is None:
+            self._postpone(job, reservation, command)
+        else:
+            self._back_off(job, reservation, command, command.error)
+        return self._moved(job)
+
+    def _postpone(self, job: Job, reservation: Reservation, command: ReleaseJob) -> None:
+        """Make a job that was released without an error ready again, but let it not block the other jobs."""
+        store = self.store
         delay_ms, at_ms = store.delay_of(command)
-        if command.error is not None:
-            store.count_failure(
-                job, command.error, store.session_of(reservation), command.traceback
-            )
-            if command.delay_ms is None and at_ms is None:
-                delay_ms = failures.backoff_ms(job)
-        elif not reservation.is_front:
+        if not reservation.is_front:
             if not delay_ms:
                 job.counters.quick_releases += 1
                 if job.counters.quick_releases > limits.QUICK_RELEASES_MAX:
@@ -343,12 +353,20 @@ class Jobs(WallTimePrimitive):
             if delay_ms and job.counters.releases > 1:
                 store.order.send_back(job)
         job.delay_ms = delay_ms
-        if command.error is None:
-            store.report(job, reservation, "released")
-            store.make_ready(job, delay_ms, at_ms)
-        else:
-            store.after_failure(job, reservation, delay_ms, at_ms)
-        return self._moved(job)
+        store.report(job, reservation, "released")
+        store.make_ready(job, delay_ms, at_ms)
+
+    def _back_off(
+        self, job: Job, reservation: Reservation, command: ReleaseJob, error: Failure
+    ) -> None:
+        """Count the error of a released job. Retry the job after the given delay or the backoff, or give it up."""
+        store = self.store
+        delay_ms, at_ms = store.delay_of(command)
+        store.count_failure(job, error, store.session_of(reservation), command.traceback)
+        if command.delay_ms is None and at_ms is None:
+            delay_ms = failures.backoff_ms(job)
+        job.delay_ms = delay_ms
+        store.after_failure(job, reservation, delay_ms, at_ms)
 
     def fail(self, command: FailJob, _: RequestId) -> JobMoved | Refusal:
         """Give up a reserved job. With `force`, give up any job, because an operator cannot know its state."""
@@ -358,6 +376,8 @@ class Jobs(WallTimePrimitive):
         job = store.jobs[command.job]
         if job.state == FAILED:
             return self._moved(job)
+        if store.cancel_if_requested(job):
+            return _cancelled(job)
         reservation, session = job.reservation, None
         if reservation is None:
             store.dequeue(job)
@@ -383,13 +403,16 @@ class Jobs(WallTimePrimitive):
         reservation, now_ms = job.reservation, self._core.now_ms
         assert reservation is not None
         reservation.deadline_ms = max(reservation.deadline_ms, now_ms + job.ttr_ms)
-        return Touched(job.id, job.tube.name, self.store.promised_ms(reservation))
+        expires_in_ms = self.store.promised_ms(reservation)
+        return Touched(job.id, job.tube.name, expires_in_ms, reservation.cancel_requested)
 
     def give_back(self, command: ReturnJob, _: RequestId) -> JobMoved | Refusal:
         """Undo a reservation whose response was not delivered."""
         if (refusal := self._check_token(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
+        if self.store.cancel_if_requested(job):
+            return _cancelled(job)
         reservation = self.store.end_reservation(job)
         job.counters.attempts -= 1
         self.store.emit("returned", job, reservation)
@@ -493,13 +516,13 @@ class Jobs(WallTimePrimitive):
                 yield id
 
     def cancel(self, command: CancelJob, _: RequestId) -> Cancelled | Refusal:
-        """Delete a job unless it is reserved."""
-        return self._in_other_tube(command) or self._cancel(command.job)
+        """Delete a job unless it is reserved. Otherwise, with `running`, ask its worker to stop."""
+        return self._in_other_tube(command) or self._cancel(command.job, command.running)
 
     def cancel_key(self, command: CancelKey, _: RequestId) -> Cancelled:
-        """Delete the job with a key unless it is reserved."""
+        """Do the same as `cancel`, for the job with a key."""
         job = self.store.by_key(command.tube, command.key)
-        return self._cancel(None if job is None else job.id)
+        return self._cancel(None if job is None else job.id, command.running)
 
     def pause(self, command: PauseTube, _: RequestId) -> TubePaused | Refusal:
         """Pause a tube, or resume it. A new pause replaces the old one."""
@@ -566,6 +589,8 @@ class Jobs(WallTimePrimitive):
             self.store.kept.drop(owned_key[1], session.id)
             return
         job = self.store.jobs[int(owned_key[2])]
+        if self.store.cancel_if_requested(job):
+            return
         reservation = self.store.end_reservation(job)
         assert reservation.token == token
         self.store.emit("lost", job, reservation)
@@ -629,13 +654,15 @@ class Jobs(WallTimePrimitive):
                 return
             yield Blocker(other.session, None, other.since_ms, position)
 
-    def _cancel(self, job_id: int | None) -> Cancelled:
+    def _cancel(self, job_id: int | None, running: bool) -> Cancelled:
         job = None if job_id is None else self.store.jobs.get(job_id)
         if job is None:
             return Cancelled(job_id, False, "gone", None)
         if job.reservation is not None:
+            if running:
+                self.store.request_cancel(job, job.reservation)
             left_ms = max(0, job.reservation.deadline_ms - self._core.now_ms)
-            return Cancelled(job.id, False, "reserved", left_ms)
+            return Cancelled(job.id, False, "reserved", left_ms, running)
         self.store.cancel(job)
         self.store.remove_if_unused(job.tube)
         return Cancelled(job.id, True, "gone", None)
@@ -742,8 +769,14 @@ class Jobs(WallTimePrimitive):
 
     def _deleted(self, commands: Sequence[DeleteJob | CancelJob], principal: str) -> int:
         # Also for jobs that are kept: finished jobs have their own limits.
-        jobs = self.store.jobs
-        return own_bytes(principal, *(jobs[one.job] for one in commands if one.job in jobs))
+        jobs = [
+            job
+            for one in commands
+            if (job := self.store.jobs.get(one.job)) is not None
+            # A cancel leaves a reserved job in its tube.
+            and (isinstance(one, DeleteJob) or job.reservation is None)
+        ]
+        return own_bytes(principal, *jobs)
 
     def _refuse_put(self, command: PutJob) -> Refusal | None:
         core, store, headroom = self._core, self.store, self._core.headroom
@@ -794,7 +827,8 @@ class Jobs(WallTimePrimitive):
         return None
 
     def _refuse_cancel(self, command: CancelJob) -> Refusal | None:
-        return self._in_other_tube(command) or self._missing_or_reserved(command)
+        refusal = self._in_other_tube(command) or self._missing_or_reserved(command)
+        return None if command.running and isinstance(refusal, JobReserved) else refusal
 
     def _refuse_start(self, command: ReserveJob | KickJob) -> Refusal | None:
         if (refusal := self._missing_or_reserved(command)) is not None:
@@ -837,6 +871,10 @@ class Jobs(WallTimePrimitive):
         if reservation.token != token:
             return StaleToken(str(job.id), token, 0, "job")
         return None
+
+
+def _cancelled(job: Job) -> JobMoved:
+    return JobMoved(job.id, job.tube.name, "cancelled")
 
 
 def _job_target(

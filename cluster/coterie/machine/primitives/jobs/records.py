@@ -135,6 +135,7 @@ class _ReservationRecord(Record):
     principal: str = ""
     is_front: bool = False
     is_shared: bool = False
+    cancel_requested: bool = False
 
 
 class _EntryRecord(Record):

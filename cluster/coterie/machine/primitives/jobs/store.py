@@ -293,10 +293,27 @@ class JobStore:
             self.remove_if_unused(job.tube)
 
     def cancel(self, job: Job) -> None:
-        """Cancel a job that is not reserved, but do not remove its tube."""
+        """Cancel a job, but do not remove its tube."""
         self.remove(job, "cancelled")
         if job.keep_ms:
             self.finished.keep(job, "cancelled")
+
+    def request_cancel(self, job: Job, reservation: Reservation) -> None:
+        """Let each touch of a reservation ask its worker to stop."""
+        if not reservation.cancel_requested:
+            reservation.cancel_requested = True
+            self.emit("cancel_requested", job, reservation)
+
+    def cancel_if_requested(self, job: Job) -> bool:
+        """Cancel a job whose reservation ends now, if a client has requested that. Return whether one has.
+
+        Call this before each end of a reservation that would leave the job in its tube.
+        """
+        if job.reservation is None or not job.reservation.cancel_requested:
+            return False
+        self.cancel(job)
+        self.remove_if_unused(job.tube)
+        return True
 
     def take_key(self, job: Job) -> None:
         """Let a reserved job continue without its key."""
@@ -734,6 +751,8 @@ class JobStore:
     def _on_ttr(self, reservation: Reservation) -> None:
         """End a reservation whose TTR is exceeded."""
         job = self.jobs[reservation.job]
+        if self.cancel_if_requested(job):
+            return
         self.end_reservation(job)
         job.counters.timeouts += 1
         self.timeouts += 1

@@ -118,6 +118,7 @@ class Reservation(msgspec.Struct, gc=False, eq=False):
         deadline_ms: DISARMED after the reservation has ended.
         is_front: see `ReserveJobs`.
         is_shared: its worker has had another job at the same time.
+        cancel_requested: its end cancels the job, unless the job is done.
     """
 
     counts_as: ClassVar[str] = "reservations"
@@ -131,6 +132,7 @@ class Reservation(msgspec.Struct, gc=False, eq=False):
     principal: str = ""
     is_front: bool = False
     is_shared: bool = False
+    cancel_requested: bool = False
 
     @property
     def data_bytes(self) -> int:

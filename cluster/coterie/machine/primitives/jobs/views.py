@@ -264,6 +264,7 @@ def _view(job: Job, now_ms: int) -> JobView:
         blocked_by=job.key_holder if blocker is None else blocker.id,
         schedule=job.schedule,
         suspect=job.is_suspect,
+        cancel_requested=reservation is not None and reservation.cancel_requested,
     )
 
 
