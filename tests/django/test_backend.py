@@ -54,6 +54,19 @@ def test_a_task_and_its_result(shop: Any, make: Any, coterie: VirtualCluster) ->
     assert result.return_value == result.id
 
 
+def test_a_task_is_cancelled_by_the_id_of_its_result(shop: Any, make: Any) -> None:
+    backend, result = make(RETRIES=0), shop.add.enqueue(1)
+    assert [backend.cancel(result.id) for _ in range(2)] == [True, False]
+    result.refresh()
+    assert (result.status, result.errors) == ("FAILED", [])
+    failed = finished(backend, shop.add.enqueue(1, "text"))
+    assert not backend.cancel(failed.id)
+    assert backend.get_result(failed.id).errors == failed.errors != []
+    for id in ("1", result.id[:-1], "other:" + "0" * 32, "shop~default:" + "0" * 32):
+        with pytest.raises(exceptions.TaskResultDoesNotExist):
+            backend.cancel(id, running=True)
+
+
 def test_a_task_sees_when_it_was_put_and_for_when(
     shop: Any, make: Any, coterie: VirtualCluster
 ) -> None:
@@ -366,10 +379,12 @@ def test_tests_do_not_reach_the_cluster(shop: Any, make: Any, coterie: VirtualCl
     tube = coterie.client().tube("shop/default")
     setup_test_environment()
     try:
-        make()
+        backend = make()
         assert shop.add.get_result(shop.add.enqueue(1, 2).id).return_value == 3
         later = shop.add.using(run_after=coterie.wall).enqueue(1)
         assert shop.add.get_result(later.id).status == "READY"
+        assert [backend.cancel(later.id) for _ in range(2)] == [True, False]
+        assert shop.add.get_result(later.id).status == "FAILED"
         with pytest.raises(ImproperlyConfigured, match="CLUSTER_IN_TESTS"):
             call_command("coterie_apply")
         assert tube.show().total_jobs == 0

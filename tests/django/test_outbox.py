@@ -26,7 +26,7 @@ from django.test.utils import CaptureQueriesContext
 from coterie import Client
 from coterie.client.rpc.retry import Policy
 from coterie.django import outbox, relay
-from coterie.django.compat import signals
+from coterie.django.compat import exceptions, signals
 from coterie.testing import ProcessCluster, VirtualCluster, allow_endpoints
 from tests.django.working import working
 
@@ -66,6 +66,15 @@ def test_a_task_leaves_no_row(shop: Any) -> None:
     shop.add.enqueue(1)
     atomic(shop.add.enqueue)(2)
     assert not table().exists()
+
+
+def test_a_cancel_does_not_find_a_task_in_the_outbox(shop: Any, make: Any) -> None:
+    backend = make()
+    with crash():
+        result = shop.add.enqueue(1)
+    with pytest.raises(exceptions.TaskResultDoesNotExist):
+        backend.cancel(result.id)
+    assert row_of(result).exists()
 
 
 def test_an_outage_delays_one_put_and_loses_no_task(

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
+import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import cache, partial
@@ -34,8 +35,7 @@ from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, check_callbacks
 from coterie.client.objects import BaseObject, Moment
 from coterie.client.rpc import batches, operations
-from coterie.client.rpc.connection import LOG, TOKEN_PAUSE_MS, Connection
-from coterie.client.rpc.deletes import DeleteBatcher
+from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.job_selection import (
     ANY,
     Selector,
@@ -48,6 +48,7 @@ from coterie.client.rpc.job_selection import (
     find_jobs,
     purge_jobs,
 )
+from coterie.client.rpc.outcomes import OutcomeSender
 from coterie.client.rpc.payloads import (
     Default,
     Payload,
@@ -80,6 +81,7 @@ from coterie.errors import (
     RateLimited,
     Refused,
     Withdrawn,
+    WrongCluster,
 )
 
 T = TypeVar("T")
@@ -326,11 +328,18 @@ class AsyncTube(BaseObject):
         request = operations.list_failures(self.name, limit=PAGE_MAX)
         return (await self._connection.send(request)).failures
 
-    async def cancel(self, job: int | None = None, *, key: str | None = None) -> bool:
+    async def cancel(
+        self, job: int | None = None, *, key: str | None = None, running: bool = False
+    ) -> bool:
         """Cancel a job of this tube by its id or its key.
 
+        Args:
+            running: if a worker has the job, ask it to stop. It interrupts the function within about 5 s.
+                The job is cancelled when the function has ended, or done if it still succeeds. This call
+                does not wait for that, and returns False; `job` with `wait` does.
+
         Returns:
-            True if no worker will get the job; False if one has it, or it does not exist any more.
+            True if no function runs or will run; False if a worker has the job, or it does not exist any more.
 
         Raises:
             JobNotFound: the job with this id belongs to another tube.
@@ -342,9 +351,9 @@ class AsyncTube(BaseObject):
         """
         _check_id_or_key(job, key)
         if job is None:
-            request = operations.cancel_job_by_key(self.name, key=key)
+            request = operations.cancel_job_by_key(self.name, key=key, running=running or None)
         else:
-            request = operations.cancel_job(job, tube=self.name)
+            request = operations.cancel_job(job, tube=self.name, running=running or None)
         return (await self._connection.send(request)).cancelled
 
     async def reserve(
@@ -546,6 +555,10 @@ class AsyncJob(Attempt):
     """
 
     kind: ClassVar[str] = "job"
+    # Set when the function of its worker has ended; see `take_over`.
+    _outcomes: OutcomeSender | None = None
+    # The operation and the fields of a release or a fail that the program has begun.
+    _unanswered: tuple[Operation[Any], dict[str, object]] | None = None
 
     def __init__(
         self,
@@ -554,12 +567,10 @@ class AsyncJob(Attempt):
         lease: Lease,
         body_texts: Callable[[], Mapping[int, msgspec.Raw]],
         on_state: OnState | None = None,
-        deletes: DeleteBatcher | None = None,
     ):
         super().__init__(str(reserved.job))
         self.name: str = reserved.name or self.name
         self._connection = connection
-        self._deletes = deletes
         self._body_texts = body_texts
         self._reserved = reserved
         self.id: int = reserved.job
@@ -576,6 +587,7 @@ class AsyncJob(Attempt):
 
     def _begin(self, lease: Lease, on_state: OnState | None) -> None:
         connection, token = self._connection, self._reserved.token
+        self._replacements = connection.replacements
         self._renewer = LeaseRenewer(
             lease,
             kind=self.kind,
@@ -585,6 +597,7 @@ class AsyncJob(Attempt):
             clock=connection.clock,
             renew=_touching(connection, self.id, token),
             lost_codes=RESERVATION_ENDED,
+            on_cancel_request=partial(_interrupt_cancelled, weakref.ref(self)),
         )
         self._hold = Hold(self.kind, str(self.id), self._renewer)
         self._hold.begin(Grant(token), on_state)
@@ -595,8 +608,22 @@ class AsyncJob(Attempt):
         self.keep()
         return await super().__aenter__()
 
+    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        try:
+            await super().__aexit__(kind, error, traceback)
+        except LockLost:
+            if self.cancel_requested:
+                # The block has ended, so the next job of its group need not wait for the TTR.
+                await release_all(self._connection, [(self.id, self._reserved.token)])
+            raise
+
     def __str__(self) -> str:
         return f"job {self.id} of {self.tube}"
+
+    @property
+    def cancel_requested(self) -> bool:
+        """Whether a renewal has shown that a client has cancelled the job. It then gets no further attempt."""
+        return self._hold.lease.cancel_requested
 
     @property
     def created_at(self) -> datetime:
@@ -658,10 +685,12 @@ class AsyncJob(Attempt):
         """
         if result is not None and self.is_kept:
             await self._end_with(operations.delete_job, result=result_of(result))
-        elif self._deletes is None:
+        elif self._outcomes is None:
             await self._end_with(operations.delete_job)
         else:
-            await self._end(partial(self._deletes.delete, self.tube, self.id))
+            self._check_not_ended()
+            token = self._reserved.token
+            await self._report(self._outcomes.delete(self.tube, self.id, token, self._replacements))
 
     async def release(
         self,
@@ -727,33 +756,40 @@ class AsyncJob(Attempt):
 
     async def _end_with(self, operation: Operation[Any], **fields: object) -> Any:
         """End the reservation with an operation, and return the body of its response."""
-
-        def send(token: int, timeout_ms: int) -> Awaitable[object]:
-            request = operation(self.id, token=token, **fields)
-            return self._connection.call(request, timeout_ms=timeout_ms)
-
-        return (await self._end(send)).body
-
-    async def _end(self, send: Callable[[int, int], Awaitable[object]]) -> Any:
-        """End the reservation with a function that gets the token and a time limit in ms."""
-        if self._hold.grant is None:
-            raise RuntimeError(f"job {self.id} is not reserved any more")
-        grant = self._hold.grant_or_abandon()
+        self._check_not_ended()
+        request = operation(self.id, token=self._reserved.token, **fields)
+        if self._outcomes is not None:
+            return (await self._report(self._outcomes.send(request, self._replacements))).body
+        self._hold.grant_or_abandon()
+        # A function may undo its work if `done` raises an error, so its worker must not repeat that request.
+        self._unanswered = None if operation is operations.delete_job else (operation, fields)
+        sending = self._connection.persist(
+            request, self._replacements, left_ms=lambda: self._renewer.left_ms
+        )
         with self._renewer.paused():
-            response = await self._lost_if_refused(self._send_end(partial(send, grant.token)))
+            try:
+                response = await self._lost_if_refused(sending)
+            except Refused:
+                self._unanswered = None
+                raise
             self._hold.end()
             self._renewer.stop()
+        return response.body
+
+    async def _report(self, sending: Awaitable[T]) -> T:
+        """Wait for the request with the outcome of a function. The token decides whether it counts, not the lease."""
+        self._renewer.stop()
+        try:
+            response: T = await self._lost_if_refused(sending)
+        except WrongCluster as error:
+            self._hold.lose(error.detail)
+            raise self._hold.loss() from error
+        self._hold.end()
         return response
 
-    async def _send_end(self, send: Callable[[int], Awaitable[object]]) -> object:
-        """Try for as long as the reservation may last; the response says whether it did."""
-        while True:
-            try:
-                return await send(max(1_000, self._renewer.left_ms))
-            except Refused as error:
-                if not self._connection.awaits_token(error) or self._renewer.left_ms <= 0:
-                    raise
-            await asyncio.sleep(TOKEN_PAUSE_MS / 1_000)
+    def _check_not_ended(self) -> None:
+        if self._hold.grant is None:
+            raise RuntimeError(f"job {self.id} is not reserved any more")
 
     async def _lost_if_refused(self, request: Awaitable[Any]) -> Any:
         try:
@@ -767,22 +803,23 @@ class AsyncJob(Attempt):
             raise loss from error
 
 
-async def delete_after_loss(job: AsyncJob, loss: LockLost, result: Any) -> bool:
-    """Delete a job whose work is done although its lease is lost; return whether that has succeeded.
+async def take_over(job: AsyncJob, outcomes: OutcomeSender) -> None:
+    """Let a worker end a job whose function has ended. `done`, `release` and `fail` then outlast the lease.
 
-    The client gives a lease up before the cluster does, whose time also stands still without a leader.
+    If the function has tried in vain to release or fail the job, repeat that request.
     """
-    if isinstance(loss.__cause__, Refused):
-        return False
-    stored = None
-    with contextlib.suppress(TypeError, ValueError, RecursionError):
-        stored = result_of(result) if result is not None and job.is_kept else None
-    request = operations.delete_job(job.id, token=job._reserved.token, result=stored)
-    try:
-        await job._connection.call(request)
-    except CoterieError:
-        return False
-    return True
+    job._outcomes = outcomes
+    if job._unanswered is not None and job._hold.grant is not None:
+        operation, fields = job._unanswered
+        await job._end_with(operation, **fields)
+
+
+async def release_after_loss(job: AsyncJob, outcomes: OutcomeSender) -> None:
+    """Release a job whose lease is lost, in case the cluster still has its reservation."""
+    job._hold.abandon()
+    with contextlib.suppress(Refused, WrongCluster):
+        request = operations.release_job(job.id, token=job._reserved.token)
+        await outcomes.send(request, job._replacements)
 
 
 def reservation_of(job: AsyncJob) -> tuple[Reservation, bytes]:
@@ -831,9 +868,20 @@ def _touching(connection: Connection, job: int, token: int) -> Callable[[int], A
     async def touch(timeout_ms: int) -> Renewal:
         request = operations.touch_job(job, token=token)
         response = await connection.call(request, timeout_ms=timeout_ms)
-        return Renewal(request.decode(response).expires_in_ms, response.last_sent_ms)
+        touched = request.decode(response)
+        return Renewal(touched.expires_in_ms, response.last_sent_ms, touched.cancel_requested)
 
     return touch
+
+
+def _interrupt_cancelled(reference: weakref.ref[AsyncJob]) -> None:
+    """Interrupt the function or the block that works on a cancelled job. Its reservation is still renewed."""
+    if (job := reference()) is not None and (hold := job._hold).interruption is None:
+        hold.interrupt("cancel", "it was cancelled")
+        # If the block is in the coroutine of a worker, the interruption has cancelled its task already.
+        if hold.scope is not None and hold.task is None:
+            # The renewal may be a `touch` in the block, and a scope does not cancel the current task.
+            hold.renewer.loop.call_soon(hold.scope.cancel, hold.loss())
 
 
 async def reserve(
@@ -843,13 +891,11 @@ async def reserve(
     wait: Length = 0,
     limit: int = 1,
     on_state: OnState | None = None,
-    deletes: DeleteBatcher | None = None,
     undo: Callable[[ApiRequest[Reserved]], Coroutine[Any, Any, None]] | None = None,
 ) -> list[AsyncJob]:
     """Reserve up to `limit` jobs of several tubes. The list is empty if there was none within `wait`.
 
     Args:
-        deletes: deletes the jobs when they are done; by default, each job sends its own request.
         undo: runs in the background if the outcome is unknown; by default, `release_unknown` for a few seconds.
     """
     check_callbacks(on_state=on_state)
@@ -877,7 +923,7 @@ async def reserve(
         raise
     body_texts = cache(partial(_body_texts, response.text))
     return [
-        AsyncJob(connection, each, lease, body_texts, on_state, deletes)
+        AsyncJob(connection, each, lease, body_texts, on_state)
         for each, lease in zip(reserved, leases, strict=True)
         if lease is not None
     ]
@@ -895,16 +941,25 @@ def _lease(ttl_ms: int, sent_ms: int) -> Lease:
 
 
 async def _renewed(connection: Connection, reserved: Reservation) -> Lease | None:
-    """Renew a reservation, and return its lease; None if the job may not be reserved any more."""
-    touch = _touching(connection, reserved.job, reserved.token)
+    """Renew a reservation, and return its lease. If the job must not start, release it and return None."""
+    job, token, replacements = reserved.job, reserved.token, connection.replacements
+    touch = _touching(connection, job, token)
     try:
         renewal = await touch(min(max(1_000, reserved.ttr_ms), FIRST_TOUCH_MS_MAX))
+        if not renewal.cancel_requested:
+            # Not `ttr_ms`: in the response to a repeated request, it is only the remaining time.
+            return _lease(renewal.expires_in_ms, renewal.sent_ms)
     except CoterieError as error:
-        # It is released after its TTR. That is better than two workers with the same job.
-        LOG.warning("job %s is skipped: its reservation cannot be renewed: %s", reserved.job, error)
-        return None
-    # Not `ttr_ms`: in the response to a repeated request, it is only the remaining time.
-    return _lease(renewal.expires_in_ms, renewal.sent_ms)
+        # Another worker may have the job already.
+        LOG.warning("job %s is skipped: its reservation cannot be renewed: %s", job, error)
+
+    async def release() -> None:
+        # After an outage, the end of its TTR would count as a failure.
+        with contextlib.suppress(CoterieError, ClientClosed):
+            await connection.persist(operations.release_job(job, token=token), replacements)
+
+    connection.in_background(release())
+    return None
 
 
 async def release_unknown(

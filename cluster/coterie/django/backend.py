@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache, cached_property
 from typing import Any
 
@@ -126,6 +127,33 @@ class CoterieBackend(compat.BaseTaskBackend):
             return uncommitted
         elif result := self._committed_result(str(result_id), ms_of(wait, "wait")):
             return result
+        raise compat.exceptions.TaskResultDoesNotExist(result_id)
+
+    def cancel(self, result_id: str, *, running: bool = False) -> bool:
+        """Cancel a task, whose status is then FAILED. Other backends do not have this.
+
+        Args:
+            result_id: the `id` of its result.
+            running: if the task is running, ask its worker to interrupt it. This call does not wait for that.
+
+        Returns:
+            True if the task was waiting, and will not run. False if it is running or has finished.
+
+        Raises:
+            TaskResultDoesNotExist: the cluster does not have the task, for example because it is still in the outbox.
+        """
+        if self._is_isolated:
+            result = self.get_result(result_id)
+            if is_waiting := result.status == compat.Status.READY:
+                _TEST_RESULTS[result_id] = replace(result, status=compat.Status.FAILED)
+            return bool(is_waiting)
+        with suppress(JobNotFound):
+            if job := self._job_of(str(result_id)):
+                # A cancel would replace the error of a failed task, which will not run anyway.
+                has_finished = job.state == "failed"
+                return not has_finished and self.client.tube(job.tube).cancel(
+                    job.job, running=running
+                )
         raise compat.exceptions.TaskResultDoesNotExist(result_id)
 
     def worker(self, queues: Sequence[str], concurrency: int = 1) -> TaskWorker:

@@ -26,7 +26,7 @@ def call_task(hold: Hold, function: Callable[[], Any], on_return: Callable[[obje
 
     Raises:
         TimeoutError: its time limit has interrupted the task.
-        LockLost: a stop or a loss has interrupted the task.
+        LockLost: a stop, a cancel or a loss has interrupted the task.
     """
     try:
         if iscoroutinefunction(function):

@@ -507,8 +507,9 @@ class VirtualCluster(Closing):
         now_ms = min([until_ms, *later])
         self._node.advance(now_ms - self._node.now_ms())
         for renewer in connected:
-            if renewer.lease.grace_at_ms - 1 <= now_ms:
-                self._renew(renewer)
+            is_due = renewer.lease.grace_at_ms - 1 <= now_ms
+            if is_due and self._renew(renewer) and renewer.lease.cancel_requested:
+                changed.append(renewer)
         # Set last, so that no client in another thread sees this time before its session is
         # renewed.
         self._now_ms = now_ms
@@ -541,9 +542,10 @@ class VirtualCluster(Closing):
             left_ms = (
                 renewer.lease.ttl_ms if isinstance(outcome, TurnExtended) else outcome.expires_in_ms
             )
-            sent_ms = self._node.now_ms()
-            renewer.lease.renewed(Renewal(left_ms, sent_ms), renewer.clock())
-            return not was_held
+            is_cancelled = isinstance(outcome, Touched) and outcome.cancel_requested
+            renewal = Renewal(left_ms, self._node.now_ms(), is_cancelled)
+            renewer.lease.renewed(renewal, renewer.clock())
+            return not was_held or is_cancelled
         self._refused[renewer] = f"the cluster has ended it ({type(outcome).__name__})"
         return True
 

@@ -68,6 +68,20 @@ def test_a_result_id_names_a_job_by_its_key(shell: Shell) -> None:
         assert shell.line(f"coterie jobs {verb} {id} -o name").out == "5\n"
 
 
+def test_a_cancel_of_a_running_job(shell: Shell) -> None:
+    shell.line("coterie jobs put exports x --job-key k")
+    shell.line("coterie jobs reserve exports")
+    for words in ("cancel 5", "cancel-key exports k"):
+        refused = shell.line(f"coterie jobs {words}")
+        assert (refused.code, "add --running" in refused.err) == (1, True)
+    assert "cancel requested" not in shell.line("coterie jobs list exports -o table").out
+    for words in ("cancel 5", "cancel-key exports k"):
+        asked = shell.line(f"coterie jobs {words} --running")
+        assert (asked.code, "coterie jobs show 5 --wait" in asked.err) == (0, True)
+    assert "cancel requested" in shell.line("coterie jobs list exports -o table").out
+    assert shell.line("coterie jobs cancel 6 --running").code == 1
+
+
 def test_a_wrong_selector_changes_nothing(shell: Shell) -> None:
     for verb in ("list", "retry", "purge"):
         for words, code in (

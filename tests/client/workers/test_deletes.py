@@ -124,7 +124,7 @@ async def test_a_worker_holds_at_most_twice_its_concurrency(
         worker.stop()
         await slow.tube("t").show()
         assert not running.done()
-        assert [job.state for job in handled] == ["held"] * 2 * concurrency
+        assert "free" not in [job.state for job in handled]
         slow.may_delete.set()
         await running
         assert [job.state for job in handled] == ["free"] * 2 * concurrency
@@ -199,17 +199,18 @@ async def test_a_request_is_repeated_with_its_key(served: ServedNode, client: As
     assert (deletes_of(served), lost) == ([2, 2], [])
 
 
-async def test_a_request_with_an_unknown_outcome_finishes_no_job(
+async def test_a_request_whose_outcome_was_dropped_is_not_repeated(
     served: ServedNode, client: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Its jobs are not deleted again with other keys."""
+    """No repeat could get that outcome, and its jobs are not deleted again with other keys."""
     await client.tube("t").put_many(["a", "b"])
 
     async def handle(_: AsyncJob) -> None:
         worker.stop()
 
     async with SlowDeletes(served.endpoint) as slow:
-        slow.error = Timeout("no response")
+        slow.error = Timeout("the outcome was dropped")
+        slow.error.retryable = False
         slow.may_delete.set()
         worker = slow.worker("t", handle=handle, concurrency=2)
         await worker.run()

@@ -63,6 +63,31 @@ def gated():
 
 
 @job
+def waits_for(name, error=None):
+    note("started")
+    try:
+        wait_for(name)
+    except SystemExit:
+        note("interrupted")
+        # Only a function of an app has a job.
+        if job := coterie.App("default").current_job():
+            note(f"cancel_requested={job.cancel_requested}")
+        raise
+    note("finished")
+    if error:
+        raise KeyError(error)
+
+
+@job
+def cleans_up_slowly():
+    try:
+        gated()
+    finally:
+        note("cleaning")
+        wait_for("gate")
+
+
+@job
 def fails():
     note("started")
     print("before the error")

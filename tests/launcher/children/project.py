@@ -56,6 +56,14 @@ OPTIONS = {
 }
 TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend", "OPTIONS": OPTIONS}}
 """
+# For `coterie jobs work`, which gets the body of a task of Django.
+COMMAND = """
+import json, signal, sys
+import functions
+signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
+call = json.load(sys.stdin)
+getattr(functions, call["task"].partition(".")[2])(**call["kwargs"])
+"""
 MANAGE = """
 from django.core.management import execute_from_command_line
 if __name__ == "__main__":
@@ -105,6 +113,9 @@ class Project:
         if self.kind == "django":
             names = {"--burst": "--batch", "--max-jobs": "--max-tasks"}
             words = ["manage.py", "coterie_worker", *(names.get(each, each) for each in options)]
+        elif self.kind == "command":
+            words = ["-m", "coterie", "jobs", "work", "default", "--kill-after=50s", *options]
+            words += ["--", sys.executable, "-c", COMMAND]
         with (self.folder / "log").open("ab") as log:
             worker = subprocess.Popen(
                 [sys.executable, *words],
@@ -129,7 +140,7 @@ class Project:
     def put(self, function: str, arguments: dict[str, Any] | None = None, **options: Any) -> int:
         """Put a job, and return its id."""
         body = arguments or {}
-        if self.kind == "django":
+        if self.kind != "app":
             body = {"task": f"functions.{function}", "kwargs": body}
         return self.tube.put(body, name=function, **({"keep": "1h"} | options)).job
 

@@ -27,6 +27,23 @@ def test_a_function_that_swallows_its_interruption_is_not_done(project: Project)
     assert [name for name, _ in project.events()[5:]] == ["swallowed"] * 4
 
 
+def test_a_cancel_interrupts_only_its_own_function(project: Project) -> None:
+    names = "swallows", "swallows_async", "replaces_the_exception"
+    jobs = [project.put(name, ttr="10s") for name in names]
+    jobs.append(project.put("waits_for", {"name": "gate"}, ttr="10s"))
+    other = project.put("gated")
+    worker = project.start("--concurrency", "5")
+    project.pids("started", 5)
+    assert [project.tube.cancel(each, running=True) for each in jobs] == [False] * 4
+    views = map(project.until_free, jobs)
+    assert [(each.state, each.failures) for each in views] == [("cancelled", 0)] * 4
+    assert len(project.pids("cancel_requested=True")) == (project.kind == "app")
+    project.open_gate()
+    assert project.until_free(other).state == "done"
+    worker.terminate()
+    project.check_exit(worker)
+
+
 def test_a_function_that_swallows_its_time_limit_has_failed(project: Project) -> None:
     jobs = [project.put(name) for name in ("swallows", "swallows_async")]
     project.burst("--concurrency", "2", LIMIT="500ms")

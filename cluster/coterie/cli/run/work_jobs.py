@@ -367,9 +367,11 @@ class CommandRunner:
                         raise failure("the command was stopped") from None
                     if kill_at_ms is not None:
                         raise asyncio.CancelledError from None
-                    raise failure(
-                        f"the command was stopped, because {held} was not renewed in time"
-                    ) from None
+                    why = f"{held} was not renewed in time"
+                    if guarded.stopped_processes:
+                        # The guard stops the command before the lease is lost. The job has not failed.
+                        hold_of(held).interrupt("loss", why)
+                    raise failure(f"the command was stopped, because {why}") from None
         if returncode != 0:
             raise failure(f"the command {processes.ending_of(returncode)}")
         if guarded.was_interrupted:

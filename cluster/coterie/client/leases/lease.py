@@ -43,10 +43,11 @@ A renewal changes `grace` back to `held`. `lost` is final.
 
 
 class Renewal(NamedTuple):
-    """A successful renewal that was sent at `sent_ms`."""
+    """A successful renewal that was sent at `sent_ms`. Only that of a job can have `cancel_requested`."""
 
     expires_in_ms: int
     sent_ms: int
+    cancel_requested: bool = False
 
 
 class Lease:
@@ -66,7 +67,10 @@ class Lease:
         timeout_ms: its time limit. It is short, so that a silent connection is replaced in time, but grows
             while responses are slow.
         lost_reason: why the lease was lost before its time, or None.
+        cancel_requested: a renewal has asked the holder to stop. The lease is still valid.
     """
+
+    cancel_requested = False
 
     def __init__(
         self,
@@ -131,6 +135,7 @@ class Lease:
         """Extend the lease, unless it was lost before the response arrived."""
         if self.state(now_ms) != "lost":
             self._refusal, self._blocked_ms = None, 0
+            self.cancel_requested |= renewal.cancel_requested
             self._extend(renewal)
             self._allow(_RESPONSE_TIMES * (now_ms - renewal.sent_ms))
 

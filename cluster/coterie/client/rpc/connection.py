@@ -45,7 +45,9 @@ OUTCOME_WAIT_MS = 500
 OUTCOME_PAUSE_MS = 100
 # How long the `undo` of `call_or_undo` may repeat its request.
 UNDO_MS_MAX = 60_000
-# Pause before a request is repeated in the hope of a new access token.
+# How long the cluster keeps the outcome of a request that is repeated without a time limit.
+PERSIST_OUTCOME_MS = 60_000
+# Pause before a request is repeated in the hope of a new access token, or after an outage.
 TOKEN_PAUSE_MS = 500
 # How long `close` waits for background tasks.
 CLOSE_TIMEOUT_MS = 3_000
@@ -230,6 +232,42 @@ class Connection:
         finally:
             if undoing is None:
                 slots.free(request)
+
+    async def persist(
+        self,
+        request: Request,
+        replacements: int,
+        *,
+        left_ms: Callable[[], int] | None = None,
+        on_error: Callable[[CoterieError], object] | None = None,
+    ) -> Response:
+        """Repeat a request with the same key until the cluster responds. It must do no harm if it takes effect twice.
+
+        Args:
+            replacements: the value of that property when the cluster gave out the token in the request.
+                A restored cluster can have the same token, and does not get the request.
+            left_ms: returns the time that is left for repeats. By default, they end only with the client.
+            on_error: called with each error after which the request is repeated.
+        """
+        slots = self.slots
+        request = slots.take(request, PERSIST_OUTCOME_MS)
+        try:
+            while True:
+                if replacements != self.replacements:
+                    raise WrongCluster("the cluster was replaced; its sessions and grants are lost")
+                try:
+                    return await self.call(request, timeout_ms=left_ms and max(1_000, left_ms()))
+                except CoterieError as error:
+                    # A caller that waits with a time limit also keeps the limit of attempts in its policy.
+                    is_outage = error.retryable if left_ms is None else self.needs_more_time(error)
+                    is_over = left_ms is not None and left_ms() <= 0
+                    if is_over or not (is_outage or self.awaits_token(error)):
+                        raise
+                    if on_error is not None:
+                        on_error(error)
+                await asyncio.sleep(TOKEN_PAUSE_MS / 1_000)
+        finally:
+            slots.free(request)
 
     @property
     def slots(self) -> Slots:

@@ -2096,11 +2096,18 @@ class Tube(TubeMixin):
         """
         return self._portal.run(self._inner.failures())
 
-    def cancel(self, job: int | None = None, *, key: str | None = None) -> bool:
+    def cancel(
+        self, job: int | None = None, *, key: str | None = None, running: bool = False
+    ) -> bool:
         """Cancel a job of this tube by its id or its key.
 
+        Args:
+            running: if a worker has the job, ask it to stop. It interrupts the function within about 5 s.
+                The job is cancelled when the function has ended, or done if it still succeeds. This call
+                does not wait for that, and returns False; `job` with `wait` does.
+
         Returns:
-            True if no worker will get the job; False if one has it, or it does not exist any more.
+            True if no function runs or will run; False if a worker has the job, or it does not exist any more.
 
         Raises:
             JobNotFound: the job with this id belongs to another tube.
@@ -2110,7 +2117,7 @@ class Tube(TubeMixin):
             >>> client.tube("mail").cancel(key="order/7")
             True
         """
-        return self._portal.run(self._inner.cancel(job, key=key))
+        return self._portal.run(self._inner.cancel(job, key=key, running=running))
 
     def reserve(
         self, *, wait: Length = 0, limit: int = 1, on_state: OnState | None = None
@@ -2320,6 +2327,11 @@ class Job(JobMixin, SyncAttempt):
     def is_kept(self) -> bool:
         """Whether the job stays with its result after it is done."""
         return self._inner.is_kept
+
+    @property
+    def cancel_requested(self) -> bool:
+        """Whether a renewal has shown that a client has cancelled the job. It then gets no further attempt."""
+        return self._inner.cancel_requested
 
     @property
     def created_at(self) -> datetime:

@@ -178,7 +178,7 @@ async def wait_for_functions(service: Service) -> None:
 
 def stop_on_signal(service: Service, grace: Length) -> None:
     """Stop with this grace time; after a second signal, without one."""
-    running = len(service._last_supervisor.calls) if service._last_supervisor else 0
+    running = len(service._last_supervisor.attempts) if service._last_supervisor else 0
     LOG.info("%s: stopping after a signal, %d in progress", service._name, running)
     service.stop(grace=0 if is_repeated() else grace)
 

@@ -136,8 +136,7 @@ class ChildJob(AsyncJob):
         """Do nothing: the parent has begun the hold."""
 
     async def _end_with(self, operation: Operation[Any], **fields: object) -> Any:
-        if self._hold.grant is None:
-            raise RuntimeError(f"job {self.id} is not reserved any more")
+        self._check_not_ended()
         body = await asyncio.to_thread(self._hold.ask, End(operation=operation.id, fields=fields))
         self._hold.end()
         return body

@@ -154,7 +154,7 @@ class Outcome(Message):
     Attributes:
         is_complete: it has returned, and was not interrupted before.
         result: its return value as JSON, if the job is kept.
-        failure: its error. None if it is complete, or if a stop or a loss has ended it.
+        failure: its error. None if it is complete, or if a stop, a cancel or a loss has ended it.
         is_provisional: the child is still busy, for example with the receivers of Django's signal. If it is
             killed before it sends another outcome, this one counts.
         is_last: the child must not be used again.

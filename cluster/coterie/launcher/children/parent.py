@@ -1,7 +1,7 @@
 """The parent's side: start the children of a worker, pass jobs to them, and replace them.
 
 For the worker, a child is a coroutine function that always ends soon after its cancellation. So the rules for
-stops, time limits and losses are the usual ones (`client/workers/supervisor.py`). Two rules are added here:
+stops, time limits, cancels and losses are the usual ones (`client/workers/supervisor.py`). Two rules are added here:
 
 - A job that was not completed stays reserved until its interrupted or dead child has no process left.
 - A child that was signalled gets no further job.

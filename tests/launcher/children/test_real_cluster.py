@@ -1,0 +1,65 @@
+"""Cancels and outages on three real nodes: for an app, for Django, and for `coterie jobs work`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from coterie.testing import ProcessCluster
+from tests.host.systems import needs_linux
+from tests.launcher.children.project import KINDS, Project
+
+pytestmark = [needs_linux, pytest.mark.long]
+
+
+@pytest.fixture(params=[*KINDS, "command"])
+def project(
+    request: pytest.FixtureRequest, tmp_path: Path, coterie_fresh_cluster: ProcessCluster
+) -> Iterator[Project]:
+    cluster = coterie_fresh_cluster
+    with Project(request.param, tmp_path, cluster.client(), cluster.urls) as found:
+        yield found
+
+
+def test_a_cancel_survives_the_leader_and_keeps_the_order(
+    project: Project, coterie_fresh_cluster: ProcessCluster
+) -> None:
+    project.tube.configure(group_limit=1)
+    first = project.put("cleans_up_slowly", group="ann")
+    second = project.put("healthy", group="ann")
+    project.start("--concurrency", "2")
+    project.pids("started", 1)
+    assert not project.tube.cancel(first, running=True)
+    project.pids("cleaning", 1)
+    coterie_fresh_cluster.kill()
+    # This outlasts a renewal at the new leader.
+    assert project.tube.job(first, wait="8s").state == "reserved"
+    assert project.pids("healthy") == []
+    project.open_gate()
+    assert project.tube.job(second, wait="1m").state == "done"
+    view = project.tube.job(first)
+    assert (view.state, view.attempts, view.failures) == ("cancelled", 1, 0)
+
+
+def test_an_outage_repeats_no_finished_job_and_counts_no_failure(
+    project: Project, coterie_fresh_cluster: ProcessCluster
+) -> None:
+    cluster = coterie_fresh_cluster
+    bodies = {"name": "gate"}, {"name": "gate", "error": "bolts"}, {"name": "later"}
+    jobs = [project.put("waits_for", each, ttr="20s", max_failures=1) for each in bodies]
+    project.start("--concurrency", "3")
+    project.pids("started", 3)
+    for node in cluster.nodes:
+        cluster.kill(node)
+    project.open_gate()
+    project.pids("interrupted", 1)
+    (project.folder / "later").touch()
+    cluster.restart(*cluster.nodes)
+    views = [project.tube.job(each, wait="1m") for each in jobs]
+    assert [(each.state, each.attempts, each.failures, each.timeouts) for each in views] == [
+        ("done", 1, 0, 0),
+        ("failed", 1, 1, 0),
+        ("done", 2, 0, 0),
+    ]
