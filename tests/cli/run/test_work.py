@@ -335,11 +335,14 @@ def test_an_interrupted_command_keeps_its_work_until_a_loss(
             assert await asyncio.to_thread(state_of, shell, kind) in {"reserved", "held"}
             await asyncio.to_thread(stack.close)
             await asyncio.wait_for(ended(command), 30)
+            if kind == "jobs" and option != "--grace=0":
+                # Until a stop, the worker waits for the cluster, to report the failure.
+                process.send_signal(signal.SIGTERM)
             assert await process.wait() == 0
 
     with contextlib.ExitStack() as stack:
         shell = Shell(stack.enter_context(serving()), tmp_path)
-        words = work_once(shell, kind, STUBBORN, option, "--kill-after=50s", ttl="3s")
+        words = work_once(shell, kind, STUBBORN, *{option, "--grace=0"}, "--kill-after=50s", ttl="3s")
         asyncio.run(interrupted(words))
 
 
