@@ -133,6 +133,8 @@ def matches(value: Any, pattern: Any) -> bool:
             return not matches(value, other)
         case {"above": limit}:
             return isinstance(value, int) and value > limit
+        case {"contains": part}:
+            return isinstance(value, str) and str(part) in value
         case dict():
             return isinstance(value, dict) and all(
                 matches(value.get(name), each) for name, each in pattern.items()

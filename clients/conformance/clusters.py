@@ -54,6 +54,15 @@ class Clusters:
         await cluster.until_ready(within_s=START_S)
         return cluster
 
+    async def restored(self, original: LocalCluster) -> LocalCluster:
+        """Return a new cluster of one node that is ready, with a backup of another cluster."""
+        cluster = await self._start(1)
+        backup = str(cluster.folder / "backup")
+        await _command(original, "backup", backup)
+        await _command(cluster, "init", "--from-backup", backup)
+        await cluster.until_ready(within_s=START_S)
+        return cluster
+
     async def _start(self, nodes: int, *, access: bool = False) -> LocalCluster:
         folder = Path(tempfile.mkdtemp(dir=self.folder))
         cluster = LocalCluster(folder, members_on_free_ports(nodes), access=access)

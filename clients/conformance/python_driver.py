@@ -62,8 +62,16 @@ def seconds(command: Command, name: str, default: int | None = None) -> float | 
     return None if ms is None else ms / 1_000
 
 
-def end(held: Any, finish: Command) -> Any:
+def emit_lost(id: int, token: int, held: Any) -> None:
+    """Report that the library has told a function to stop."""
+    members = {"cancel_requested": held.cancel_requested} if hasattr(held, "tube") else {}
+    emit(id, event="lost", token=token, **members)
+
+
+def end(held: Any, finish: Command, interruption: BaseException | None) -> Any:
     """End a function as the command `finish` asks. Return the result of the library's call, if any."""
+    if interruption is not None and finish.get("interrupted"):
+        raise interruption
     if "delay_ms" in finish:
         return held.release(delay=seconds(finish, "delay_ms"))
     if "error" not in finish:
@@ -119,13 +127,14 @@ class Driver:
 
         async def function(held: Any) -> None:
             token, finished = self.start(id, held, describe)
-            waiting = asyncio.wrap_future(finished)
+            waiting, interruption = asyncio.wrap_future(finished), None
             while not waiting.done():
                 try:
                     await asyncio.wait({waiting})
-                except asyncio.CancelledError:
-                    emit(id, event="lost", token=token)
-            if ending := end(held, finished.result()):
+                except asyncio.CancelledError as error:
+                    interruption = error
+                    emit_lost(id, token, held)
+            if ending := end(held, finished.result(), interruption):
                 await ending
 
         return function
@@ -391,15 +400,17 @@ class SyncDriver(Driver):
     def function(self, id: int, describe: Callable[[Any], dict[str, Any]]) -> Callable[[Any], Any]:
         def function(held: Any) -> None:
             token, finished = self.start(id, held, describe)
+            interruption = None
             # A thread cannot be cancelled, so it checks regularly.
             try:
                 while not finished.done():
                     held.ensure_held()
                     with suppress(TimeoutError):
                         finished.result(timeout=0.02)
-            except LockLost:
-                emit(id, event="lost", token=token)
-            end(held, finished.result())
+            except LockLost as error:
+                interruption = error
+                emit_lost(id, token, held)
+            end(held, finished.result(), interruption)
 
         return function
 

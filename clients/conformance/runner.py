@@ -13,7 +13,7 @@ import tempfile
 import time
 from collections.abc import Awaitable, Sequence
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 import aiohttp
 import trustme
@@ -251,6 +251,30 @@ class Run:
         await self._cluster.until_ready(within_s=START_S)
         return OK
 
+    async def _step_kill(self, nodes: Literal["leader", "all"]) -> Result:
+        names = self._cluster.running
+        if nodes == "leader":
+            leader = (await self._cluster.until_ready(within_s=START_S)).leader
+            names = tuple(name for name in names if name == leader)
+        self._log(f"runner kills {', '.join(names)}")
+        await self._cluster.kill(*names)
+        return OK
+
+    async def _step_start(self, _: str) -> Result:
+        self._log("runner starts all nodes")
+        await self._cluster.start()
+        await self._cluster.until_ready(within_s=START_S)
+        return OK
+
+    async def _step_restore(self, _: str) -> Result:
+        self._cluster = await self._clusters.restored(self._cluster)
+        self._stack.push_async_callback(self._cluster.kill)
+        self._log("proxy  connects all endpoints to a restored cluster")
+        for endpoint in self._proxy.endpoints:
+            endpoint.node = self._cluster.endpoints[0]
+        self._proxy.cut()
+        return OK
+
     async def _poll(self, request: Request, expected: Result) -> Result:
         result = await self._send(self._cluster, request)
         while not matches(result, expected):
@@ -264,12 +288,12 @@ class Run:
         return result
 
     async def _request(self, cluster: LocalCluster, request: Request) -> Result:
-        """Send a request to the first node, not through the proxy; repeat it while there is no leader."""
+        """Send a request to the first running node, not through the proxy; repeat it while there is no leader."""
         method, path = request.call.split()
         headers = {"Idempotency-Key": request.key or secrets.token_hex(16)}
         if cluster.root_token is not None:
             headers["Authorization"] = f"Bearer {cluster.root_token}"
-        url = URL(cluster.endpoints[0] + path, encoded=True)
+        url = URL(cluster.members[cluster.running[0]].url + path, encoded=True)
         while True:
             async with self._http.request(method, url, json=request.body, headers=headers) as found:
                 body = await found.json(content_type=None) or {}

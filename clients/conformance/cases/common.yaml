@@ -95,6 +95,12 @@ variants:
         service-is-stopped:
           - {do: stop, of: $service.id, grace_ms: 300000, as: stop, background: true}
           - {do: stop, of: $service.id, grace_ms: 200, as: again, background: true}
+  cancel:
+    by-id: {}
+    by-key:
+      sequences:
+        job-is-cancelled:
+          - {cluster: 'DELETE /v1/tubes/$name/jobs?key=first&running=true', expect: {cancelled: false, cancel_requested: true}}
   # The client wants all of an object, and others want a part.
   whole:
     writer:
@@ -177,6 +183,34 @@ sequences:
     - {poll: GET /v1/jobs/$job.job, expect: job_not_found}
   rival-reserves:
     - {cluster: POST /v1/tubes/$name/reserve, body: {wait: 30s}, expect: {jobs: [{job: $put.job}]}}
+  # $put is the first job of an ordered group. It has $ttr and the key "first", and is kept after its end.
+  group-has-two-jobs:
+    - {cluster: PUT /v1/tubes/$name, body: {group_limit: 1}}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: first, group: ann, key: first, ttr: $ttr, keep: 1h}, as: put}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: second, group: ann}}
+  # The function has started that job as $job. The worker has capacity for the second one.
+  client-has-job-of-a-group:
+    - {use: group-has-two-jobs}
+    - {do: work, tube: $name, concurrency: 2}
+    - {event: started, expect: {job: $put.job}, as: job}
+  job-is-cancelled:
+    - {cluster: 'DELETE /v1/jobs/$put.job?running=true', expect: {cancelled: false, cancel_requested: true}}
+  # A new worker reserves a job, but gets the response only when the case resumes `hold_response`.
+  first-touch-becomes-due:
+    - {fault: hold_response, match: /reserve, times: all}
+    - {do: work, tube: $name, concurrency: 1}
+    - {triggered: hold_response}
+    - {no_event: started, for_ms: 5500}
+  # $worker has started $first, $second and $third. They have $ttr, are kept, and are given up at their first failure.
+  client-has-three-jobs:
+    - {cluster: PUT /v1/tubes/$name, body: {retry: {max_failures: 1}}}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: first, ttr: $ttr, keep: 1h}}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: second, ttr: $ttr, keep: 1h}}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: third, ttr: $ttr, keep: 1h}}
+    - {do: work, tube: $name, concurrency: 3, as: worker}
+    - {event: started, body: first, as: first}
+    - {event: started, body: second, as: second}
+    - {event: started, body: third, as: third}
 
   # The function of $runner, whose session has $ttl_ms, has started $task.
   client-has-task:
