@@ -254,22 +254,67 @@ func TestAHandlerCanPutAJobDuringClose(t *testing.T) {
 	})
 }
 
+func TestAnOutcomeIsRepeatedWithOneKeyForHours(t *testing.T) {
+	for _, outcome := range []error{nil, errors.New("no"), Postpone(time.Second)} {
+		synctest.Test(t, func(t *testing.T) {
+			began, keys, isStored := time.Now(), map[string]bool{}, false
+			c := clientWithOneJobAnd(t, func(request *http.Request) (int, string) {
+				keys[request.Header.Get("Idempotency-Key")] = true
+				if isStored = time.Since(began) > 2*time.Hour; !isStored {
+					return http.StatusServiceUnavailable, `{"code": "no_leader", "retryable": true, "definite": false}`
+				}
+				return http.StatusOK, "{}"
+			})
+			worker := c.NewWorker(WorkerConfig{Tubes: []string{"t"}}, func(context.Context, *Job) error { return outcome })
+			go worker.Run(t.Context())
+			time.Sleep(time.Second)
+			if worker.Shutdown(t.Context()); !isStored || len(keys) != 1 {
+				t.Errorf("after %v: stored: %v; keys: %v", outcome, isStored, keys)
+			}
+		})
+	}
+}
+
+func TestARestoredClusterEndsTheRepeatsOfAnOutcome(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clientWithOneJobAnd(t, func(*http.Request) (int, string) {
+			return http.StatusConflict, `{"code": "wrong_cluster", "definite": true}`
+		})
+		worker := c.NewWorker(WorkerConfig{Tubes: []string{"t"}}, func(context.Context, *Job) error { return Postpone(0) })
+		go worker.Run(t.Context())
+		time.Sleep(time.Second)
+		grace, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if err := worker.Shutdown(grace); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
 // clientWithOneJob returns a client whose first reserve gets a job, and the paths of its other writes.
 func clientWithOneJob(t *testing.T) (*Client, chan string) {
 	requests := make(chan string, 10)
+	return clientWithOneJobAnd(t, func(request *http.Request) (int, string) {
+		requests <- request.URL.Path
+		return http.StatusOK, "{}"
+	}), requests
+}
+
+// clientWithOneJobAnd returns a client whose first reserve gets a job, and whose other writes go to node.
+func clientWithOneJobAnd(t *testing.T, node fakeNode) *Client {
 	var isReserved atomic.Bool
 	return clientOf(t, func(request *http.Request) (int, string) {
 		if request.Method == http.MethodGet {
 			return http.StatusNotFound, ""
 		} else if request.URL.Path != "/v1/reserve" {
-			requests <- request.URL.Path
+			return node(request)
 		} else if !isReserved.Swap(true) {
 			return http.StatusOK, `{"jobs": [{"job": 1, "tube": "t", "token": 2, "ttr_ms": 60000, "keep_ms": 1}]}`
 		} else {
 			sleep(request.Context(), time.Second)
 		}
 		return http.StatusOK, "{}"
-	}), requests
+	})
 }
 
 func TestTheDeletesOfOneMomentAreOneRequestForEachTube(t *testing.T) {

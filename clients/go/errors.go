@@ -15,6 +15,9 @@ var (
 	// ErrLost means that a session, a grant, a job or a task is not held any more, or that another
 	// client may hold it soon. Stop the work, and then release it.
 	ErrLost = errors.New("coterie: lost")
+	// ErrCancelRequested is the cause of the context of a handler whose job a client has cancelled; see
+	// [api.CancelJob]. The job is still held. Stop the work, and return the error of the context.
+	ErrCancelRequested = errors.New("coterie: a client has cancelled the job")
 	// ErrReleased is the cause of the context of a grant after its release.
 	ErrReleased = errors.New("coterie: released")
 	// ErrClosed means that the client or the session was closed.

@@ -22,7 +22,7 @@ type reason int
 
 const (
 	notInterrupted reason = iota
-	byStop
+	byStop                // also by the cancel of a job
 	byLimit
 	byLoss
 )
@@ -156,7 +156,7 @@ func (s *Service) call(ctx context.Context, name string, work *held, limit time.
 // logUncounted logs an error of a handler that does not count as a failure, and so would leave no trace.
 func (s *Service) logUncounted(name string, e ending) {
 	if !e.isOrderly {
-		s.client.config.Logger.Error("coterie: a handler has failed after a stop or a loss, which is not counted", "work", name, "error", e.verdict)
+		s.client.config.Logger.Error("coterie: a handler has failed after a stop, a cancel or a loss, which is not counted", "work", name, "error", e.verdict)
 	}
 }
 

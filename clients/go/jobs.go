@@ -61,6 +61,12 @@ type WorkerConfig struct {
 // the tube decides when there is another attempt; see [api.RetrySettings]. [Permanent] gives the job up
 // now, and [Postpone] delays it. Any other error after the worker was stopped, or up to 250 ms
 // before, is only logged.
+//
+// If a client cancels the job with Running, the context is cancelled with the cause [ErrCancelRequested].
+// The job is done if handle still returns nil, and cancelled otherwise.
+//
+// In an outage, the worker repeats the outcome of a job until the cluster responds, or until
+// a few seconds after the deadline of [Service.Shutdown].
 func (c *Client) NewWorker(config WorkerConfig, handle func(context.Context, *Job) error) *Service {
 	return c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
 		(&worker{handlers: h, tubes: config.Tubes, handle: handle, done: make(chan doneJob, min(h.concurrency, reserveMax))}).run(ctx, accepting)
@@ -89,9 +95,8 @@ type worker struct {
 // A doneJob is a job whose handler has succeeded.
 type doneJob struct {
 	api.HeldJob
-	tube    string
-	result  json.RawMessage
-	timeout time.Duration // of its delete
+	tube   string
+	result json.RawMessage
 }
 
 // run sends the deletes of each moment, and in the same write a reserve for the free capacity.
@@ -170,12 +175,12 @@ func deleteRequests(done []doneJob) (requests [][]doneJob) {
 func (w *worker) delete(ctx context.Context, jobs []doneJob) {
 	defer w.ended.send()
 	defer w.deleting.Add(-int64(len(jobs)))
-	first, timeout := jobs[0], time.Duration(0)
+	first := jobs[0]
 	op := api.DeleteJobs{Tube: first.tube}
 	for _, job := range jobs {
-		op.Jobs, timeout = append(op.Jobs, job.HeldJob), max(timeout, job.timeout)
+		op.Jobs = append(op.Jobs, job.HeldJob)
 	}
-	ctx, cancel := cleanUpContext(ctx, timeout)
+	ctx, cancel := linger(ctx)
 	defer cancel()
 	withResult := api.DeleteJob{Job: first.Job, Token: &first.Token, Result: first.result}
 	response, err := w.end(ctx, requestOf(op), requestOf(withResult), first.result != nil)
@@ -193,13 +198,6 @@ func (w *worker) delete(ctx context.Context, jobs []doneJob) {
 
 func (w *worker) logUnended(job int64, err error) {
 	w.client.config.Logger.Warn("coterie: cannot end an attempt; there may be another", "job", job, "error", err)
-}
-
-// cleanUpContext returns the context of a request that ends attempts.
-func cleanUpContext(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancelLinger := linger(ctx)
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	return ctx, func() { cancel(); cancelLinger() }
 }
 
 // reserveOrPause returns reserved jobs. After an error, it pauses, or fails the service.
@@ -245,6 +243,9 @@ func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, err
 func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 	started := sync.OnceFunc(w.starting.Done)
 	c, name := w.client, fmt.Sprintf("job %d", r.Job)
+	attemptCtx, interrupt := context.WithCancelCause(ctx)
+	defer interrupt(nil)
+	var isCancelRequested atomic.Bool // also if a stop has come first
 	touch := func(ctx context.Context, timeout time.Duration) (term, error) {
 		started() // Nothing may wait for the cluster.
 		response, err := c.send(ctx, requestOf(api.TouchJob{Job: r.Job, Token: r.Token}), timeout)
@@ -254,16 +255,20 @@ func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 		} else if err != nil {
 			return term{}, err
 		}
+		if touched.CancelRequested {
+			isCancelRequested.Store(true)
+			interrupt(ErrCancelRequested)
+		}
 		return term{response.sent, milliseconds(touched.ExpiresInMs)}, nil
 	}
-	outcome, timeout := errInterrupted, c.config.Timeout
+	outcome := errInterrupted
 	var result json.RawMessage
 	if first, err := c.renewBeforeUse(ctx, first, first.interval(), touch); err == nil {
 		l := c.startLease(context.Background(), name, first, touch)
 		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Name: r.Name, Body: r.Body, Token: r.Token,
 			Attempt: r.Attempt, Failures: r.Failures, MaxFailures: r.MaxFailures, Group: r.Group,
 			CreatedAt: time.UnixMilli(r.CreatedAtMs), DueAt: time.UnixMilli(r.DueAtMs)}
-		outcome = w.attempt(ctx, name, &job.held, false, func(ctx context.Context) error {
+		outcome = w.attempt(attemptCtx, name, &job.held, false, func(ctx context.Context) error {
 			started()
 			err := w.handle(ctx, job)
 			if err == nil && job.Result != nil && r.KeepMs > 0 {
@@ -272,16 +277,19 @@ func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 			return err
 		})
 		l.cancel(ErrReleased)
-		timeout = max(timeout, l.current().left())
 	}
 	started()
 	if outcome == nil {
-		w.done <- doneJob{api.HeldJob{Job: r.Job, Token: r.Token}, r.Tube, result, timeout}
+		w.done <- doneJob{api.HeldJob{Job: r.Job, Token: r.Token}, r.Tube, result}
 		return
 	}
 	defer w.ended.send()
 	defer w.running.Add(-1)
-	cleanup, cancel := cleanUpContext(ctx, timeout)
+	if _, ok := outcome.(handover); ok && isCancelRequested.Load() {
+		// The release of a cancelled job ignores its delay, and would free its group at once. So let it expire.
+		return
+	}
+	cleanup, cancel := linger(ctx)
 	defer cancel()
 	if err := w.report(cleanup, r, outcome); err != nil && outcome != errInterrupted {
 		w.logUnended(r.Job, err)
@@ -314,11 +322,11 @@ func (w *worker) encodeResult(job *Job) json.RawMessage {
 // report sends the outcome of a job that is not done. The tube decides what follows from a failure.
 func (w *worker) report(ctx context.Context, r api.Reservation, outcome error) error {
 	if h, ok := outcome.(handover); ok {
-		_, err := w.client.insist(ctx, requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: handoverDelay, Error: h.failure}))
+		_, err := w.sendOutcome(ctx, requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: handoverDelay, Error: h.failure}))
 		return err
 	}
 	if later, ok := outcome.(PostponeError); ok {
-		_, err := w.client.insist(ctx, requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: later.Delay}))
+		_, err := w.sendOutcome(ctx, requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: later.Delay}))
 		return err
 	}
 	f, next := outcome.(failure), "retrying"
@@ -343,11 +351,28 @@ func (w *worker) report(ctx context.Context, r api.Reservation, outcome error) e
 // cannot be stored, it is sent without them, because finished work must not be repeated.
 func (w *worker) end(ctx context.Context, plain, detailed api.Request, hasDetails bool) (*Response, error) {
 	if hasDetails {
-		response, err := w.client.insist(ctx, detailed)
+		response, err := w.sendOutcome(ctx, detailed)
 		if !isAny(err, api.ErrBadRequest, api.ErrTooLarge) {
 			return response, err
 		}
 		w.client.config.Logger.Error("coterie: cannot store a result or a traceback", "request", detailed.Path, "error", err)
 	}
-	return w.client.insist(ctx, plain)
+	return w.sendOutcome(ctx, plain)
+}
+
+// sendOutcome repeats a request with one key, through outages of any length, until ctx is done.
+//
+// Unlike insist, it gives up after an error that would also fail a reserve, such as that of a restored
+// cluster. Otherwise, the repeats could use all the capacity, and the worker would neither work nor fail.
+func (w *worker) sendOutcome(ctx context.Context, request api.Request) (*Response, error) {
+	c := w.client
+	request, done := processSlots.withKey(request, outcomeTimeout)
+	defer done()
+	for {
+		response, err := c.send(ctx, request, attemptTimeout)
+		problem, ok := asError(err)
+		if !ok || problem.isFinal() || c.ctx.Err() != nil || c.pauseAfter(ctx, err) != nil || ctx.Err() != nil {
+			return response, err
+		}
+	}
 }

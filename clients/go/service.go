@@ -81,10 +81,10 @@ func (s *Service) Run(ctx context.Context) error {
 }
 
 // Shutdown stops the service gracefully: it takes no new work, and waits for the handlers in
-// progress. If ctx is done first, it cancels their contexts, and returns the error of ctx at once.
-// The context of a leader is cancelled without that wait. Each handler keeps its job, task or
-// leadership until it returns, or the client is closed. From now on, the errors of jobs and tasks are
-// only logged, except for [Permanent] ones and the time limit.
+// progress and for the cluster to store their outcomes. If ctx is done first, it cancels their contexts,
+// and returns the error of ctx at once. The context of a leader is cancelled without that wait. Each
+// handler keeps its job, task or leadership until it returns, or the client is closed. From now on, the
+// errors of jobs and tasks are only logged, except for [Permanent] ones and the time limit.
 func (s *Service) Shutdown(ctx context.Context) error {
 	s.stop()
 	if !s.isStarted.Load() {

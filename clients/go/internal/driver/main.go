@@ -32,7 +32,7 @@ type command struct {
 	TokenFile                                               string `json:"token_file"`
 	Sizes                                                   []int
 	Keys                                                    []string
-	Shared, Permanent                                       bool
+	Shared, Permanent, Interrupted                          bool
 	Concurrency                                             int
 	Timeout                                                 ms     `json:"timeout_ms"`
 	TTL                                                     ms     `json:"ttl_ms"`
@@ -53,6 +53,7 @@ func (n ms) duration() time.Duration { return time.Duration(n) * time.Millisecon
 type attempt struct {
 	check  func() error
 	result chan error
+	ctx    context.Context
 }
 
 var (
@@ -246,7 +247,9 @@ func execute(ctx context.Context, c command) (object, error) {
 		}))
 	case "finish":
 		a, _ := find[attempt](&attempts, c.Token)
-		if c.Delay != nil {
+		if c.Interrupted {
+			a.result <- a.ctx.Err()
+		} else if c.Delay != nil {
 			a.result <- coterie.Postpone(c.Delay.duration())
 		} else if c.Permanent {
 			a.result <- coterie.Permanent(errors.New(c.Error))
@@ -328,11 +331,14 @@ func serve(ctx context.Context, c command, service *coterie.Service) {
 }
 
 func handle(ctx context.Context, c command, token int64, check func() error, started object) error {
-	a := attempt{check, make(chan error, 1)}
+	a := attempt{check, make(chan error, 1), ctx}
 	attempts.Store(float64(token), a) // as encoding/json decodes it
 	started["id"], started["event"], started["token"] = c.ID, "started", token
 	send(started)
-	defer context.AfterFunc(ctx, func() { send(object{"id": c.ID, "event": "lost", "token": token}) })()
+	defer context.AfterFunc(ctx, func() {
+		isCancelRequested := errors.Is(context.Cause(ctx), coterie.ErrCancelRequested)
+		send(object{"id": c.ID, "event": "lost", "token": token, "cancel_requested": isCancelRequested})
+	})()
 	select {
 	case err := <-a.result:
 		return err
