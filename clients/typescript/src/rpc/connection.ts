@@ -47,8 +47,6 @@ export interface SendOptions extends Omit<CallOptions, "signal"> {
   /** Called for each attempt that may take effect. */
   onSent?: () => void;
   isWindowed?: boolean;
-  /** How long the cluster must keep the outcome. Default: as long as the call can be repeated. */
-  outcomeMs?: number;
 }
 
 export interface Result<Body> {
@@ -152,9 +150,9 @@ export class Connection {
   /** Send an operation until it has a response of the cluster, or until its timeout. */
   async send<Body>(operation: Operation<Body>, options: SendOptions = {}): Promise<Result<Body>> {
     const { call, name, params, body, waitMs, repeatable } = operation;
-    const { timeoutMs = this.timeoutMs, outcomeMs = timeoutMs + waitMs } = options;
+    const { timeoutMs = this.timeoutMs } = options;
     let { attemptMs = Math.min(ATTEMPT_MS, timeoutMs / 2) } = options;
-    using slot = repeatable || options.idempotencyKey ? undefined : slots.take(outcomeMs);
+    using slot = repeatable || options.idempotencyKey ? undefined : slots.take(timeoutMs + waitMs);
     let key = printable("idempotencyKey", options.idempotencyKey, 255) ?? slot?.nextKey();
     const needsOwnToken = !options.token && call.includes(" /v1/");
     const sentAts: number[] = [];
@@ -281,13 +279,15 @@ export class Connection {
 
   /**
    * Send an operation that other clients wait for, through outages of any length, until `signal` is aborted. It must
-   * do no harm if it takes effect twice.
+   * do no harm if it takes effect twice. All repeats have one key, so they get the outcome of an attempt that took effect.
    */
   async persist<Body>(operation: Operation<Body>, options: SendOptions = {}): Promise<Result<Body>> {
     using scope = new Scope(options.signal, this.closed);
+    using slot = operation.repeatable || options.idempotencyKey ? undefined : slots.take(OUTCOME_MS);
+    const idempotencyKey = options.idempotencyKey ?? slot?.nextKey();
     for (let failures = 1; ; failures++) {
       try {
-        return await this.send(operation, { ...options, timeoutMs: Infinity, outcomeMs: OUTCOME_MS });
+        return await this.send(operation, { ...options, idempotencyKey, timeoutMs: Infinity });
       } catch (error) {
         // The reason of the signal can be a temporary error too, and this loop would then never pause.
         scope.throwIfAborted();
