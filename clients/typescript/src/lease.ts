@@ -15,7 +15,7 @@ export interface Held {
   readonly token: number;
 }
 
-type Renewed = { expires_in_ms: number };
+type Renewed = { expires_in_ms: number; cancel_requested?: boolean };
 
 export interface LeaseOptions {
   /** For messages, such as `session 7-5be1`. */
@@ -25,6 +25,7 @@ export interface LeaseOptions {
   sentAt: number;
   marginMaxMs?: number;
   renewal(): Operation<Renewed>;
+  onRenewed?(body: Renewed): void;
   onError?(error: unknown): void;
 }
 
@@ -122,6 +123,7 @@ export class Lease {
     this.#lastError = undefined;
     this.#responseMs = now() - sentAt;
     this.#extend(body.expires_in_ms, sentAt);
+    this.#options.onRenewed?.(body);
   }
 
   #extend(ttlMs: number, sentAt: number): void {
@@ -179,11 +181,10 @@ export class Hold {
     this.ended.abortWith(() => new LostError(`${this.subject} is no longer held: ${why}`, { cause }));
   }
 
-  /** Return the object for the application. */
+  /** Return the object for the application: `members`, whose getters stay getters, with those of `Held`. */
   expose<Members extends object>(members: Members): Held & Members {
     const hold = this;
-    return {
-      ...members,
+    const held = {
       get signal() {
         return hold.ended.signal;
       },
@@ -192,5 +193,6 @@ export class Hold {
         return hold.tokens[0]!;
       },
     };
+    return Object.defineProperties(members, Object.getOwnPropertyDescriptors(held)) as Held & Members;
   }
 }

@@ -38,8 +38,8 @@ function errorOf(error: unknown): { code: string; definite: boolean; detail: str
   return { code: error === "cancelled" ? error : "unexpected", definite: false, detail: String(error) };
 }
 
-function onLost(signal: AbortSignal, event: object): () => void {
-  const listener = () => print({ ...event, event: "lost" });
+function onLost(signal: AbortSignal, event: object, job?: Partial<Job>): () => void {
+  const listener = () => print({ ...event, event: "lost", cancel_requested: job?.cancelRequested });
   signal.addEventListener("abort", listener);
   return () => signal.removeEventListener("abort", listener);
 }
@@ -52,10 +52,11 @@ function keep(id: number, grant: Grant): { token: number } {
 
 async function handle(id: number, held: Held, members: object): Promise<void> {
   const { token } = held;
-  const silence = onLost(held.signal, { id, token });
+  const silence = onLost(held.signal, { id, token }, held);
   print({ id, event: "started", token, ...members });
   const how = await new Promise<Record<string, any>>((finish) => functions.set(token, { held, finish }));
   silence();
+  if (how.interrupted) held.signal.throwIfAborted();
   if (how.delay_ms !== undefined) throw new PostponeError(how.delay_ms);
   if (how.error) throw how.permanent ? new PermanentError(how.error) : new Error(how.error);
 }

@@ -37,7 +37,7 @@ export interface ServiceOptions {
 export type Handler<T> = (held: T) => unknown;
 
 /** Why a handler was first interrupted. */
-type Reason = "stop" | "limit" | "loss";
+type Reason = "stop" | "limit" | "cancel" | "loss";
 
 /** How the call of a handler has ended. It is still `running` if the close of the client has stopped waiting. */
 export type Ending = { reason?: Reason } & (
@@ -136,13 +136,17 @@ export class ServiceLoop implements Service {
 
   /**
    * Call a handler, unless its grant is lost or the service is stopping. Return when the grant may be released: `stop`,
-   * the time limit and a loss only abort the signal of the handler.
+   * the time limit, `cancel` and a loss only abort the signal of the handler.
    */
   async call<T>(
     hold: Hold,
     handler: Handler<T>,
     held: T,
-    { maxRunMs = Infinity, stop = this.#interrupted } = {},
+    {
+      maxRunMs = Infinity,
+      stop = this.#interrupted,
+      cancel,
+    }: { maxRunMs?: number; stop?: Scope; cancel?: Scope } = {},
   ): Promise<Ending> {
     let reason: Reason | undefined;
     const firstReason = () => (reason ??= hold.isHeld() ? undefined : "loss");
@@ -165,12 +169,13 @@ export class ServiceLoop implements Service {
         interrupt("limit", `not finished after ${maxRunMs} ms`);
       }),
     ];
+    if (cancel) cancels.push(onAbort(cancel, () => interrupt("cancel", "a client has cancelled it")));
     this.#awaited.add(hold);
     const ending = await new Promise<Ending>((resolve) => {
       cancels.push(onAbort(this.#handingOver, () => resolve({ is: "running", reason })));
       void run().then(resolve);
     });
-    for (const cancel of cancels) cancel();
+    for (const each of cancels) each();
     hold.lose("its handler has returned");
     this.#stopAwaiting(hold);
     if (ending.is === "running")
@@ -187,7 +192,7 @@ export class ServiceLoop implements Service {
   reportUncounted(hold: Hold, error: unknown): void {
     if (isOrderly(error)) return;
     this.connection.report(
-      `the handler of ${hold.subject} has failed after a stop or a loss, which is not counted`,
+      `the handler of ${hold.subject} has failed after a stop, a cancel or a loss, which is not counted`,
       error,
     );
   }

@@ -4,7 +4,7 @@ import { type Held, Hold, intervalMs, Lease } from "../lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "../operations.js";
 import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
 import { poll } from "../rpc/waits.js";
-import { type Scope, settled } from "../signals.js";
+import { Scope, settled } from "../signals.js";
 import { now } from "../time.js";
 import { attemptError, type Attempts, type Outcome } from "./attempts.js";
 import { Deletes } from "./deletes.js";
@@ -38,6 +38,11 @@ export interface Job<Body = unknown> extends Held {
   readonly failures: number;
   /** The job is given up after this many failures; 0 means no limit. */
   readonly maxFailures: number;
+  /**
+   * True once the worker knows that a client has cancelled the job with `running`. `signal` is then aborted. The job is
+   * done if the handler still returns, and cancelled if it throws.
+   */
+  readonly cancelRequested: boolean;
 }
 
 /** Reserve jobs whenever there is free capacity, and call the handler with each. */
@@ -95,7 +100,8 @@ export async function work<Body>(
   async function process(reservation: Reservation, sentAt: number): Promise<void> {
     const { job: id, tube, token, name, key, attempt, failures, max_failures: maxFailures } = reservation;
     const subject = `job ${id} of "${tube}"`;
-    const lease = await leaseOf(reservation, sentAt);
+    const cancel = new Scope();
+    const lease = await leaseOf(reservation, sentAt, cancel);
     let outcome: Outcome = { is: "postponed" };
     if (lease) {
       const hold = new Hold(lease, subject, [token]);
@@ -111,8 +117,13 @@ export async function work<Body>(
         attempt,
         failures,
         maxFailures,
+        get cancelRequested() {
+          return cancel.aborted;
+        },
       });
-      outcome = await attempts.run(loop, hold, handler, job);
+      outcome = await attempts.run(loop, hold, handler, job, { cancel });
+      // The release of a cancelled job ignores its delay, and would free its group at once. So let it expire.
+      if (outcome.is === "running" && cancel.aborted) return lease.lose("the client is closed");
       if (outcome.is === "done") {
         deleting.add(reservation);
         attempts.ended.wake();
@@ -132,15 +143,20 @@ export async function work<Body>(
     await settled(connection.cleanUp(`finish ${subject}`, ended), CLEAN_UP_MS);
   }
 
-  /** If the reserve has waited, it is unknown when the reservation began, and only a renewal makes it usable. */
+  /**
+   * Return the lease of a job, unless its handler must not start. A later cancel of the job aborts `cancel`.
+   * If the reserve has waited, it is unknown when the reservation began, and only a renewal makes it usable.
+   */
   async function leaseOf(
     { job, token, ttr_ms: ttlMs }: Reservation,
     sentAt: number,
+    cancel: Scope,
   ): Promise<Lease | undefined> {
     const renewal = () => operation("touchJob", { job, token });
     if (now() - sentAt >= intervalMs(ttlMs)) {
       try {
         const touched = await connection.send(renewal(), { signal: loop.stopping });
+        if (touched.body.cancel_requested) return undefined;
         [ttlMs, sentAt] = [touched.body.expires_in_ms, touched.sentAt];
       } catch (error) {
         if (!loop.stopping.aborted) connection.report(`job ${job} is skipped`, error);
@@ -153,6 +169,7 @@ export async function work<Body>(
       sentAt,
       marginMaxMs: MARGIN_MAX_MS,
       renewal,
+      onRenewed: (touched) => touched.cancel_requested && cancel.abort(),
     });
   }
 
