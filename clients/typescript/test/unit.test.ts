@@ -11,6 +11,7 @@ import { Client, LostError, UnavailableError } from "../src/index.js";
 import { Hold, Lease, usableMs } from "../src/lease.js";
 import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
 import { parseEndpoints, shuffled } from "../src/platform/endpoints.js";
+import { createPlatform } from "../src/platform/node.js";
 import { createLookup } from "../src/platform/resolver.js";
 import type { Connection } from "../src/rpc/connection.js";
 import { serverSentEvents } from "../src/rpc/http.js";
@@ -286,6 +287,17 @@ test("a delay that is not confirmed is an error", async (t) => {
 
 test("clients try their endpoints in any order", () => {
   assert.equal(new Set(Array.from({ length: 1000 }, () => shuffled(["a", "b", "c"]).join())).size, 6);
+});
+
+test("an abort at the end of a response does not end the process", async (t) => {
+  const server = createServer((_, response) => response.end("bye")).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const [platform, stop] = [createPlatform({}), new AbortController()];
+  t.after(() => (platform.close(), server.close()));
+  const endpoint = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const { text } = await platform.fetch(endpoint, { method: "GET", path: "/", headers: {} }, stop.signal);
+  for await (const _ of text) stop.abort();
+  await new Promise(setImmediate);
 });
 
 test("a refused connection is definite over HTTP too", async () => {

@@ -79,6 +79,9 @@ export function createPlatform({
           resolve({ status: response.statusCode ?? 0, header, text: response.setEncoding("utf8") });
         });
         request.on("socket", (socket) => {
+          // If a request is aborted after its whole response has arrived, Node.js emits the error on a socket that
+          // has no listener any more. That would end the process.
+          socket.off("error", ignore).on("error", ignore);
           if (socket.connecting) socket.once(module === https ? "secureConnect" : "connect", onSent);
           else onSent();
         });
@@ -96,6 +99,8 @@ export function createPlatform({
     },
   };
 }
+
+function ignore(): void {}
 
 function headerOf(response: http.IncomingMessage, name: string): string | undefined {
   return response.headers[name]?.toString();
