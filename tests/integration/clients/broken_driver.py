@@ -20,12 +20,13 @@ from coterie.client.leases.session import SessionLease
 from coterie.client.rpc import operations, requests
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.events import EventStream
 from coterie.client.rpc.known_cluster import KnownCluster
 from coterie.client.rpc.retry import Call
 from coterie.client.rpc.slots import new_slot
 from coterie.client.workers.runner import AsyncRunner
-from coterie.errors import CoterieError, LockLost, Refused
+from coterie.errors import CoterieError, LockLost, Refused, WrongCluster
 
 
 class Mistake(NamedTuple):
@@ -165,6 +166,21 @@ async def hides_a_loss_at_the_release(release: Any, hold: NumberedHold, **fields
 @mistake("J2", "job-arrives-after-its-ttr", "second", jobs, "_lease")
 def counts_the_ttr_from_the_response(lease: Any, ttr_ms: int, sent_ms: int) -> Lease:
     return lease(ttr_ms, now_ms())
+
+
+@mistake("J10", "cancelled-job-keeps-its-group/by-id", "no_event", jobs, "_interrupt_cancelled")
+def stops_renewing_a_cancelled_job(interrupt: Any, reference: Any) -> None:
+    interrupt(reference)
+    reference()._renewer.stop()
+
+
+@mistake("J11", "outcomes-do-not-reach-a-restored-cluster/http", "reported", Connection, "persist")
+async def repeats_an_outcome_at_any_cluster(
+    persist: Any, connection: Connection, request: Any, _: int, **options: Any
+) -> Any:
+    while True:
+        with contextlib.suppress(WrongCluster):
+            return await persist(connection, request, connection.replacements, **options)
 
 
 @mistake("T4", "task-is-given-back-after-its-function", "no_event", AsyncRunner, "_release_stopped")
