@@ -589,7 +589,7 @@ class Jobs(WallTimePrimitive):
             self.store.kept.drop(owned_key[1], session.id)
             return
         job = self.store.jobs[int(owned_key[2])]
-        if self.store.cancel_if_requested(job):
+        if self.store.cancel_if_requested(job, session):
             return
         reservation = self.store.end_reservation(job)
         assert reservation.token == token

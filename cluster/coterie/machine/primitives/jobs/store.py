@@ -273,13 +273,15 @@ class JobStore:
                 tube.groups = Groups(self.jobs)
         return tube.groups.by_name
 
-    def remove(self, job: Job, why: str) -> None:
-        """Remove a job in any state, but not its tube. `why` is the event."""
+    def remove(self, job: Job, why: str, session: Session | None = None) -> None:
+        """Remove a job in any state, but not its tube. `why` is the event, and `session` is for `report`."""
         reservation = job.reservation
         if reservation is None:
             self.dequeue(job)
         else:
-            self.report(job, self.end_reservation(job), "finished" if why == "deleted" else why)
+            self.report(
+                job, self.end_reservation(job), "finished" if why == "deleted" else why, session
+            )
         self.core.budget.left -= 3
         self._forget(job)
         self.emit(why, job, reservation)
@@ -292,9 +294,9 @@ class JobStore:
             self.remove(job, "purged")
             self.remove_if_unused(job.tube)
 
-    def cancel(self, job: Job) -> None:
+    def cancel(self, job: Job, session: Session | None = None) -> None:
         """Cancel a job, but do not remove its tube."""
-        self.remove(job, "cancelled")
+        self.remove(job, "cancelled", session)
         if job.keep_ms:
             self.finished.keep(job, "cancelled")
 
@@ -304,14 +306,17 @@ class JobStore:
             reservation.cancel_requested = True
             self.emit("cancel_requested", job, reservation)
 
-    def cancel_if_requested(self, job: Job) -> bool:
+    def cancel_if_requested(self, job: Job, session: Session | None = None) -> bool:
         """Cancel a job whose reservation ends now, if a client has requested that. Return whether one has.
 
         Call this before each end of a reservation that would leave the job in its tube.
+
+        Args:
+            session: session of the worker, if it has just ended.
         """
         if job.reservation is None or not job.reservation.cancel_requested:
             return False
-        self.cancel(job)
+        self.cancel(job, session)
         self.remove_if_unused(job.tube)
         return True
 
