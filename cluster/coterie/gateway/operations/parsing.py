@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, Generic, TypeVar, cast
 from urllib.parse import parse_qsl, unquote_to_bytes
@@ -63,11 +63,12 @@ class ParsedRequest(msgspec.Struct, frozen=True, gc=False):
 
 
 class BodyReader(Generic[B]):
-    """Parses the bodies of a route."""
+    """Parses the bodies of a route. `query` has the names of its query parameters, for error messages."""
 
-    __slots__ = ("_decoder", "_kind", "_members")
+    __slots__ = ("_decoder", "_kind", "_members", "_query")
 
-    def __init__(self, kind: type[B]):
+    def __init__(self, kind: type[B], query: Collection[str] = ()):
+        self._query = query
         self._kind = kind
         self._decoder = msgspec.json.Decoder(kind)
         # None for a dict.
@@ -124,6 +125,10 @@ class BodyReader(Generic[B]):
         """Return the error with the name of the field first."""
         text = str(error)
         if match := _UNKNOWN.fullmatch(text):
+            if _under(match) in self._query:
+                return bad_request(
+                    _under(match), "is not a field of the body; send it in the query of the URL"
+                )
             known = ", ".join(self._fields_at(match["at"] or "")) or "none"
             return bad_request(_under(match), f"is an unknown field; expected one of: {known}")
         if match := _MISSING.fullmatch(text):

@@ -115,7 +115,7 @@ class Route:
     @cached_property
     def body_reader(self) -> BodyReader[Body]:
         """The parser of its bodies."""
-        return BodyReader(self.body)
+        return BodyReader(self.body, tuple(one.name for one in self.query))
 
     def read_target(
         self, path: str, query: str, names: Mapping[str, str] | None = None
