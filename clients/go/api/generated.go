@@ -4117,7 +4117,8 @@ type RoomView struct {
 // RunView is a schema of the API. A job of a schedule that is in progress. `due_at_ms` is its due
 // time, in milliseconds since 1970.
 //
-// `reserved_for_ms` is null unless the job is reserved.
+// `reserved_for_ms` is null unless the job is reserved. `cancel_requested`: its worker is asked to
+// stop.
 type RunView struct {
 	// id of the job
 	Job   int64  `json:"job"`
@@ -4127,7 +4128,8 @@ type RunView struct {
 	Attempts int64 `json:"attempts"`
 	Failures int64 `json:"failures"`
 	// milliseconds
-	ReservedForMs *int64 `json:"reserved_for_ms"`
+	ReservedForMs   *int64 `json:"reserved_for_ms"`
+	CancelRequested bool   `json:"cancel_requested,omitzero"`
 }
 
 // ScheduleJob is a schema of the API. The job that a schedule puts, with the options of a put. A new
@@ -5096,6 +5098,7 @@ type Worked struct {
 // Without both, it waits for work.
 //
 // It has either a `tube` or a `pool`. `worker` is the name that it has sent to reserve jobs.
+// `cancel_requested`: the worker is asked to stop its job.
 type WorkerActivity struct {
 	Tube    string `json:"tube,omitzero"`
 	Pool    string `json:"pool,omitzero"`
@@ -5104,7 +5107,8 @@ type WorkerActivity struct {
 	Job     *int64 `json:"job,omitzero"`
 	Task    string `json:"task,omitzero"`
 	// milliseconds
-	HeldForMs *int64 `json:"held_for_ms,omitzero"`
+	HeldForMs       *int64 `json:"held_for_ms,omitzero"`
+	CancelRequested bool   `json:"cancel_requested,omitzero"`
 }
 
 // Workers is a schema of the API. The work in progress, and then the waiting workers, in tubes and

@@ -1843,7 +1843,7 @@ export type JobTemplate = {
   name: string | null;
   retry: Retry | null;
 };
-/** A job of a schedule that is in progress. `due_at_ms` is its due time, in milliseconds since 1970. `reserved_for_ms` is null unless the job is reserved. */
+/** A job of a schedule that is in progress. `due_at_ms` is its due time, in milliseconds since 1970. `reserved_for_ms` is null unless the job is reserved. `cancel_requested`: its worker is asked to stop. */
 export type RunView = {
   /** id of the job */
   job: number;
@@ -1854,6 +1854,7 @@ export type RunView = {
   failures: number;
   /** milliseconds */
   reserved_for_ms: number | null;
+  cancel_requested?: boolean;
 };
 /** An attempt at a job of a schedule that has ended, at `ended_at_ms` since 1970. `result`: `finished`, `failed`, or the event by which the worker lost the job, such as `released`. `worker`: the name of the worker, or the name or id of its session. */
 export type LastRun = {
@@ -2295,7 +2296,7 @@ export type Workers = {
   activities: Array<WorkerActivity>;
   complete: boolean;
 };
-/** A worker has had a `job` or a `task` for `held_for_ms`. Without both, it waits for work. It has either a `tube` or a `pool`. `worker` is the name that it has sent to reserve jobs. */
+/** A worker has had a `job` or a `task` for `held_for_ms`. Without both, it waits for work. It has either a `tube` or a `pool`. `worker` is the name that it has sent to reserve jobs. `cancel_requested`: the worker is asked to stop its job. */
 export type WorkerActivity = {
   tube?: string | null;
   pool?: string | null;
@@ -2305,6 +2306,7 @@ export type WorkerActivity = {
   task?: string | null;
   /** milliseconds */
   held_for_ms?: number | null;
+  cancel_requested?: boolean;
 };
 /** Series of at most 120 points, `step_ms` apart, from `start_ms` since 1970 until now. A point is the mean of the samples that this node took, or null if it took none. Without a name, it is the sum over the `objects` that the client may read, or their maximum if the series ends with `_ms`. `complete` is false if the node has no samples of some of them, because there are too many. */
 export type Trends = {

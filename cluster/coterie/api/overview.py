@@ -28,6 +28,7 @@ class WorkerActivity(msgspec.Struct, frozen=True, omit_defaults=True):
     """A worker has had a `job` or a `task` for `held_for_ms`. Without both, it waits for work.
 
     It has either a `tube` or a `pool`. `worker` is the name that it has sent to reserve jobs.
+    `cancel_requested`: the worker is asked to stop its job.
     """
 
     tube: str | None = None
@@ -37,6 +38,7 @@ class WorkerActivity(msgspec.Struct, frozen=True, omit_defaults=True):
     job: int | None = None
     task: str | None = None
     held_for_ms: Ms | None = None
+    cancel_requested: bool = False
 
 
 class Workers(msgspec.Struct, frozen=True):

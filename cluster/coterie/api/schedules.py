@@ -317,7 +317,7 @@ ScheduleState: TypeAlias = Literal[
 class RunView(msgspec.Struct, frozen=True):
     """A job of a schedule that is in progress. `due_at_ms` is its due time, in milliseconds since 1970.
 
-    `reserved_for_ms` is null unless the job is reserved.
+    `reserved_for_ms` is null unless the job is reserved. `cancel_requested`: its worker is asked to stop.
     """
 
     job: JobId
@@ -326,6 +326,7 @@ class RunView(msgspec.Struct, frozen=True):
     attempts: int
     failures: int
     reserved_for_ms: Ms | None
+    cancel_requested: bool = False
 
 
 class LastRun(Value, frozen=True):

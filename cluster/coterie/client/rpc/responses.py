@@ -904,7 +904,7 @@ class JobTemplate(Result, frozen=True, kw_only=True):
 class RunView(Result, frozen=True, kw_only=True):
     """A job of a schedule that is in progress. `due_at_ms` is its due time, in milliseconds since 1970.
 
-    `reserved_for_ms` is null unless the job is reserved.
+    `reserved_for_ms` is null unless the job is reserved. `cancel_requested`: its worker is asked to stop.
     """
 
     job: int
@@ -913,6 +913,7 @@ class RunView(Result, frozen=True, kw_only=True):
     attempts: int
     failures: int
     reserved_for_ms: int | None = None
+    cancel_requested: bool = False
 
 
 class LastRun(Result, frozen=True, kw_only=True):

@@ -78,7 +78,12 @@ def _activities(tubes: list[Tube], pools: list[TaskPool], now_ms: int) -> Iterat
             assert reservation is not None
             held_ms = max(0, now_ms - reservation.since_ms)
             yield WorkerActivity(
-                tube.name, None, reservation.session, reservation.worker, job.id, None, held_ms
+                tube=tube.name,
+                session=reservation.session,
+                worker=reservation.worker,
+                job=job.id,
+                held_for_ms=held_ms,
+                cancel_requested=reservation.cancel_requested,
             )
     for pool in pools:
         for worker in pool.workers.values() if pool.counts[HELD] else ():

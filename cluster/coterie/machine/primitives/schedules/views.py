@@ -84,4 +84,5 @@ def _view_of_run(job: Job, now_ms: int) -> RunView:
         attempts=past.attempts,
         failures=past.failures,
         reserved_for_ms=None if reservation is None else max(0, now_ms - reservation.since_ms),
+        cancel_requested=reservation is not None and reservation.cancel_requested,
     )
