@@ -291,6 +291,7 @@ async def test_a_long_run_is_noticed_if_it_stops_its_schedule(
         ({}, "put age", "no worker asks for its jobs"),
         ({}, "put age reserve", "all workers are busy, with 1 job ready"),
         ({}, "put reserve age", "job 1 has run for 10m in w"),
+        ({}, "put reserve cancel age", "job 1 has run for 10m in w"),
         ({"group_limit": 1}, "put reserve age wait", "job 1 has run for 10m in w"),
         ({"group_limit": 1}, "put retry age wait", 'group "g" waits for job 1, which is retrying'),
         ({"group_limit": 1}, "put age reserve wait", "its groups are at their limit"),
@@ -308,6 +309,8 @@ async def test_why_a_tube_is_behind(
             case "put":
                 for _ in range(2):
                     node.carry_out(PutJob(tube, b"", ttr_ms=HOUR_MS, group="g"))
+            case "cancel":
+                await api.delete("/v1/jobs/1?running=true")
             case "suspects":
                 make_suspects(node, tube)
             case "pause":
@@ -322,6 +325,7 @@ async def test_why_a_tube_is_behind(
                 node.carry_out(ReserveJobs((tube,), wait_ms=MINUTE_MS, worker="w"))
     found = worst(node)["tube_behind"]
     assert found.text.endswith(f" behind: {why}")
+    assert ("is asked to stop" in found.advice) == ("cancel" in steps)
     parsed_values(found.advice)
 
 
