@@ -37,6 +37,7 @@ from coterie.api.indirect import RetireWorker, Undo
 from coterie.api.schema.base import Abandon, Command, Refusal, Undecodable
 from coterie.api.schema.levels import RaiseLevel
 from coterie.machine.kernel import deadlines as timers
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.node.batcher import Batcher
@@ -449,6 +450,32 @@ def deletes_of_kept_jobs_in_groups(s: State) -> None:
     held = tuple((one.reservation.job, one.reservation.token) for one in reserved)
     most = limits.JOBS_PER_DELETE_MAX
     s.send(jobs.DeleteJobs("t", held[at : at + most]) for at in range(0, len(held), most))
+
+
+@case()
+def cancels_of_running_jobs(s: State) -> None:
+    """The jobs are kept, and each has a group, a key, a schedule with a buffered run, and its own tube."""
+    names, timing = s.names(limits.TUBES_MAX // 2), replace(HOURLY, overlap=schedules.BUFFER)
+    job = schedules.JobTemplate("t", ttr_ms=HOUR, key="k", group="g" * 200, keep_ms=LONG)
+    s.build(schedules.SetSchedule(name, timing, replace(job, tube=name)) for name in names)
+    s.build(map(schedules.RunSchedule, names * 2))
+    # A small session ends in one action, and a large one in many entries.
+    small = limits.STEPS_PER_ENTRY // 6 // (4 * ACTION)
+    [large], ids = s.open(), s.open(len(names) // 4 // small, HOUR // 2)
+    workers = [*ids * small, *[large] * (len(names) // 4), *[None] * len(names)]
+    reserved = s.build(
+        jobs.ReserveJobs((name,), id) for name, id in zip(names, workers, strict=False)
+    )
+    held = [(one.jobs[0].job, one.jobs[0].token) for one in reserved]
+    s.send(jobs.CancelKey(name, "k", running=True) for name in names)
+    s.batches(jobs.CancelJob(id, running=True) for id, _ in reversed(held))
+    s.build(jobs.CancelJob(id, running=True) for id, _ in held)
+    last = reversed(held)
+    s.send(jobs.ReleaseJob(*one) for one in last)
+    s.batches(jobs.FailJob(*one) for one in islice(last, len(names) // 8))
+    s.send([sessions.CloseSession(large)])
+    s.wait("sessions expire", HOUR // 2)
+    s.wait("reservations time out", HOUR)
 
 
 @case(

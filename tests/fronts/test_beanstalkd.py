@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.failures import Failure
-from coterie.api.jobs import PutJob, ReleaseJob, Retry
+from coterie.api.jobs import CancelJob, PutJob, ReleaseJob, Retry
 from coterie.api.sessions import KeepAliveMany
 from coterie.errors import NoLeader, ShuttingDown, Timeout
 from coterie.fronts.beanstalkd.connection import SAFETY_MARGIN_MS
@@ -85,6 +85,21 @@ class TestJobs:
         assert await one.ask("delete 1") == "NOT_FOUND"
         assert await one.ask("peek 1") == "NOT_FOUND"
         assert await one.put() == 2
+
+    @pytest.mark.parametrize(
+        ("line", "reply"),
+        [("delete 1", "DELETED"), ("release 1 0 0", "RELEASED"), ("bury 1 0", "BURIED")],
+    )
+    async def test_a_requested_cancel_changes_no_reply(
+        self, node: LocalNode, one: BeanstalkClient, line: str, reply: str
+    ) -> None:
+        """The protocol cannot ask a worker to stop. But the job does not run again."""
+        await one.put()
+        assert await one.reserve() == 1
+        node.carry_out(CancelJob(1, running=True))
+        assert await one.ask("touch 1") == "TOUCHED"
+        assert await one.ask(line) == reply
+        assert await one.ask("peek 1") == "NOT_FOUND"
 
     async def test_jobs_are_ordered_by_priority_and_id(self, one: BeanstalkClient) -> None:
         """In all watched tubes; a released job is before newer ones with its priority."""

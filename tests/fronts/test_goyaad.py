@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from coterie.api import limits
-from coterie.api.jobs import JobPut, PutJob, Reserved, ReserveJobs, ReturnJob
+from coterie.api.jobs import JobMoved, JobPut, PutJob, Reserved, ReserveJobs, ReturnJob
 from coterie.errors import ConnectionLost, NoLeader, Overloaded, Timeout
 from coterie.fronts.gob.encoder import Encoder, integer, unsigned
 from coterie.fronts.gob.kinds import BYTES, INT, STRING, UINT, Kind, Slice, Struct
@@ -304,7 +304,10 @@ async def test_a_cancel_during_a_delivery(place: Place) -> None:
     assert isinstance(reserved, Reserved)
     answer = client.cancel("a")
     await until(lambda: len(place.node.taken) > 4)
-    await place.node_client.execute(ReturnJob(1, reserved.jobs[0].token))
+    # The front only repeats its cancel. It does not ask the worker to stop.
+    assert await place.node_client.execute(ReturnJob(1, reserved.jobs[0].token)) == JobMoved(
+        1, "default", "ready"
+    )
     assert await answer == 0
     assert await refused(client.next()) == TIMED_OUT
 

@@ -12,7 +12,7 @@ from click.testing import CliRunner
 from pysyncobj import syncobj
 
 from coterie.api.access import SetToken
-from coterie.api.jobs import PutJob, ReserveJobs
+from coterie.api.jobs import CancelJob, PutJob, ReserveJobs
 from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.schema import levels
@@ -112,6 +112,16 @@ def test_sessions_are_closed() -> None:
     granted = again.one(AcquireLock(new, "x"))
     assert isinstance(granted, LockGranted)
     assert granted.token > machine.index - 5
+
+
+def test_a_requested_cancel_survives_a_restore() -> None:
+    """Job 1 ends with its session. Job 2 has no session, so it stays reserved."""
+    drive, _, _ = busy()
+    drive.ask(PutJob("mail", b""), ReserveJobs(("mail",)))
+    drive.ask(CancelJob(1, running=True), CancelJob(2, running=True))
+    _, _, machine = restore(backup_of(drive.machine))
+    jobs = machine.jobs.views.jobs("mail", ["ready", "reserved"], machine.now_ms, limit=9)
+    assert [(job.job, job.cancel_requested) for job in jobs] == [(2, True)]
 
 
 def restored(backup: list[list[Any]], seconds: int) -> Drive:

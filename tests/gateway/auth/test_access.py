@@ -284,6 +284,18 @@ async def test_a_job_needs_the_right_for_its_tube(make_api: MakeApi) -> None:
     assert (await ann.call("POST /v1/tubes/bob/reserve", {"worker": "ann"})).status == 403
 
 
+async def test_the_cancel_of_a_running_job_needs_only_the_right_to_use_its_tube(
+    make_api: MakeApi,
+) -> None:
+    _, root = await guarded(make_api)
+    ann = await client(root, "ann", "use jobs/ann", "read jobs/bob")
+    for job, (tube, status) in enumerate((("ann", 200), ("bob", 403)), 1):
+        await root.call(f"POST /v1/tubes/{tube}/jobs", {"body": "x"})
+        await root.call(f"POST /v1/tubes/{tube}/reserve", {})
+        assert (await ann.call(f"DELETE /v1/jobs/{job}?running=true")).status == status
+        assert (await root.call(f"GET /v1/jobs/{job}")).body["cancel_requested"] == (status == 200)
+
+
 async def test_a_refusal_does_not_name_the_tube_of_a_foreign_job(make_api: MakeApi) -> None:
     """Ids of jobs are consecutive, so a client could list the tubes of all others."""
     _, root = await guarded(make_api)

@@ -11,6 +11,7 @@ from unittest.mock import ANY
 import cbor2
 import pytest
 
+from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, ApiResponse
 from tests.polling import until
 
@@ -181,7 +182,13 @@ async def test_a_touch_extends_the_reservation(any_api: Api) -> None:
     job, token = await reserved(any_api, ttr="2s")
     await any_api.advance(1_500)
     got = await act(any_api, job, "touch", token=token)
-    assert got.body == {"job": job, "tube": "mail", "state": "reserved", "expires_in_ms": 2_000}
+    assert got.body == {
+        "job": job,
+        "tube": "mail",
+        "state": "reserved",
+        "expires_in_ms": 2_000,
+        "cancel_requested": False,
+    }
     await any_api.advance(1_500)
     assert await state(any_api, job) == "reserved"
 
@@ -234,9 +241,10 @@ async def test_cancel_a_job(any_api: Api) -> None:
     job = await put(any_api, delay="1h")
     got = await any_api.delete(f"/v1/jobs/{job}")
     assert got.status == 200
-    assert got.body == {"job": job, "cancelled": True, "state": "gone", "expires_in_ms": None}
+    gone = {"job": job, "state": "gone", "expires_in_ms": None, "cancel_requested": False}
+    assert got.body == gone | {"cancelled": True}
     again = (await any_api.delete(f"/v1/jobs/{job}")).body
-    assert again == {"job": job, "cancelled": False, "state": "gone", "expires_in_ms": None}
+    assert again == gone | {"cancelled": False}
     other, _ = await reserved(any_api)
     got = await any_api.delete(f"/v1/jobs/{other}")
     assert got.body == {
@@ -244,7 +252,55 @@ async def test_cancel_a_job(any_api: Api) -> None:
         "cancelled": False,
         "state": "reserved",
         "expires_in_ms": 60_000,
+        "cancel_requested": False,
     }
+
+
+@pytest.mark.parametrize(
+    "path", ["/v1/jobs/1?running=true", "/v1/tubes/mail/jobs?key=k&running=true"]
+)
+async def test_cancel_a_running_job(any_api: Api, path: str) -> None:
+    """A wait for the job ends with its reservation, and not with the request."""
+    job, token = await reserved(any_api, key="k", keep="1h")
+    waiting = await waiting_for(any_api, job)
+    assert (await any_api.delete(path)).body == {
+        "job": job,
+        "cancelled": False,
+        "state": "reserved",
+        "expires_in_ms": 60_000,
+        "cancel_requested": True,
+    }
+    assert (await act(any_api, job, "touch", token=token)).body["cancel_requested"]
+    assert (await any_api.get("/v1/tubes/mail/jobs")).body["jobs"][0]["cancel_requested"]
+    assert (await any_api.get("/v1/workers")).body["activities"][0]["cancel_requested"]
+    assert (await act(any_api, job, "release", token=token)).body["state"] == "cancelled"
+    assert (await waiting).body["state"] == "cancelled"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [{"call": "cancelJob", "job": 1}, {"call": "cancelJobByKey", "tube": "mail", "key": "k"}],
+)
+async def test_cancel_a_running_job_in_a_batch(api: Api, command: Any) -> None:
+    await reserved(api, key="k")
+    got = await api.post("/v1/batch", {"commands": [command, command | {"running": True}]})
+    assert [one["body"]["cancel_requested"] for one in got.body["answers"]] == [False, True]
+
+
+async def test_cancel_a_running_job_on_the_channel(api: Api) -> None:
+    await reserved(api)
+    channel = await ChannelClient.open(api)
+    assert (await channel.call("cancelJob", {"job": 1, "running": True})).body["cancel_requested"]
+
+
+async def test_running_in_the_body_of_a_cancel_is_refused(api: Api) -> None:
+    """If it were ignored, the job would continue."""
+    await reserved(api)
+    got = await api.call("DELETE", "/v1/jobs/1", {"running": True})
+    assert got.status == 400
+    assert (
+        got.body["detail"] == "running: is not a field of the body; send it in the query of the URL"
+    )
 
 
 async def test_keys_are_unique(any_api: Api) -> None:
@@ -263,6 +319,7 @@ async def test_keys_are_unique(any_api: Api) -> None:
         "cancelled": False,
         "state": "gone",
         "expires_in_ms": None,
+        "cancel_requested": False,
     }
     await put(any_api, key="order 4711")
     got = await any_api.delete("/v1/tubes/mail/jobs")
@@ -388,6 +445,7 @@ async def test_show_a_job(any_api: Api) -> None:
         "releases": 0,
         "manual_retries": 0,
         "suspect": False,
+        "cancel_requested": False,
         "session": session,
         "reserved_for_ms": 500,
         "started_at_ms": ANY,

@@ -108,6 +108,7 @@ class ModelJob:
     # Of its reservation.
     is_front: bool = False
     is_shared: bool = False
+    cancel_requested: bool = False
 
     @property
     def is_suspect(self) -> bool:
@@ -371,6 +372,7 @@ class JobTables(PrimitiveModel):
             retry=job.retry,
             started_at_ms=job.started_ms,
             blocked_by=self.blocker(job),
+            cancel_requested=is_held and job.cancel_requested,
         )
 
 
@@ -451,11 +453,7 @@ class JobModel(JobTables):
             self.hand_out([job.tube])
         elif kind == 8:
             (job,) = (j for j in self.jobs if j.state == "reserved" and j.token == number)
-            job.timeouts += 1
-            self.timeouts += 1
-            freed = self.unblocked(job)
-            self.die(job, Failure("time_to_run_exceeded"))
-            self.hand_out([*freed, job.tube])
+            self.time_out(job)
         else:
             ((name, tube),) = ((n, t) for n, t in self.tubes.items() if t.number == number)
             if kind == 9:
@@ -463,6 +461,18 @@ class JobModel(JobTables):
             else:
                 tube.opens_ms = None
             self.hand_out([name])
+
+    def time_out(self, job: ModelJob) -> None:
+        """End a reservation whose TTR is exceeded."""
+        freed: list[str] = []
+        if job.cancel_requested:
+            self.remove(job, freed, "cancelled")
+        else:
+            job.timeouts += 1
+            self.timeouts += 1
+            freed += [*self.unblocked(job), job.tube]
+            self.die(job, Failure("time_to_run_exceeded"))
+        self.hand_out(freed)
 
     def next_deadline_ms(self) -> int | None:
         ends = [job.until_ms for job in self.jobs if job.state == "reserved"]
@@ -671,8 +681,11 @@ class JobModel(JobTables):
 
     def free(self, session: str) -> list[str]:
         mine = sorted((j for j in self.jobs if j.session == session), key=lambda job: job.token)
-        freed = []
+        freed: list[str] = []
         for job in mine:
+            if job.cancel_requested:
+                self.remove(job, freed, "cancelled")
+                continue
             freed += self.unblocked(job)
             if self.is_expiring:
                 self.die(job, Failure("session_expired", "", session))
@@ -745,9 +758,11 @@ class JobModel(JobTables):
             failed = [
                 job.id for job in self.ordered(command.tube, "failed") if job.key == command.key
             ]
-            return self.cancel(found.id if found else max(failed, default=None), freed)
+            return self.cancel(
+                found.id if found else max(failed, default=None), command.running, freed
+            )
         if isinstance(command, CancelJob):
-            return self.cancel(command.job, freed)
+            return self.cancel(command.job, command.running, freed)
         if isinstance(command, PauseTube):
             return self.pause(command, freed)
         if isinstance(command, KeepTubes):
@@ -927,7 +942,16 @@ class JobModel(JobTables):
             return JobDeleted(job.id, job.tube)
         if isinstance(command, TouchJob):
             job.until_ms = max(job.until_ms, self.time_ms + job.ttr_ms)
-            return Touched(job.id, job.tube, self.promised_ms(job))
+            return Touched(job.id, job.tube, self.promised_ms(job), job.cancel_requested)
+        if job.cancel_requested:
+            self.remove(job, freed, "cancelled")
+            return JobMoved(job.id, job.tube, "cancelled")
+        return self.move(job, command, freed)
+
+    def move(
+        self, job: ModelJob, command: ReleaseJob | FailJob | ReturnJob, freed: list[str]
+    ) -> JobMoved:
+        """Give a job another state in its tube."""
         freed += self.unblocked(job)
         if isinstance(command, (ReleaseJob, FailJob)) and command.priority is not None:
             job.priority = command.priority
@@ -967,13 +991,14 @@ class JobModel(JobTables):
         delay_ms += delay_ms * (crc32(f"{job.id} {job.attempts}".encode()) % 250) // 1_000
         return min(delay_ms, max(first_ms, self.setting(job, "delay_max_ms", 3_600_000)))
 
-    def cancel(self, job_id: int | None, freed: list[str]) -> Cancelled:
-        """Delete or cancel a job without a reservation."""
+    def cancel(self, job_id: int | None, running: bool, freed: list[str]) -> Cancelled:
+        """Cancel a job without a reservation, or ask its worker to stop."""
         job = None if job_id is None else self.job(job_id)
         if job is None:
             return Cancelled(job_id, False, "gone", None)
         if job.state == "reserved":
-            return Cancelled(job.id, False, "reserved", job.until_ms - self.time_ms)
+            job.cancel_requested |= running
+            return Cancelled(job.id, False, "reserved", job.until_ms - self.time_ms, running)
         self.remove(job, freed, "cancelled")
         return Cancelled(job.id, True, "gone", None)
 

@@ -125,7 +125,11 @@ class Walk:
                 rng.choice((None, None, "failed", "retrying", "delayed", "ready")),
                 ids,
             )
+        if draw < 0.14:
+            return CancelJob(rng.choice(self.held[-3:])[0], running=True)
         match command:
+            case CancelJob() | CancelKey():
+                return replace(command, running=rng.random() < 0.5)
             case PutJob():
                 group, keep_ms = rng.choice((None, "a", "a", "b")), rng.choice((None, 0, 20, 300))
                 command = replace(command, name=rng.choice((None, "send")), retry=self.retry())
