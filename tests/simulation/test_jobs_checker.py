@@ -89,6 +89,9 @@ def test_a_planted_bug_is_detected(
     [
         ("jobs-token", {"a late token is stale"}),
         ("jobs-cancel", {"no worker after a cancel"}),
+        pytest.param(
+            "jobs-cancel-running", {"a requested cancel takes effect"}, marks=pytest.mark.long
+        ),
         pytest.param("jobs-failed", {"jobs", "no job lost"}, marks=pytest.mark.long),
         pytest.param("jobs-keys", {"one job per key"}, marks=pytest.mark.long),
     ],

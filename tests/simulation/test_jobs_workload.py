@@ -20,13 +20,15 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
+    Touched,
+    TouchJob,
     TubesKept,
 )
 from coterie.api.schema.base import Command, Outcome
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.machine import Machine
 from jepsen.simulation.checker import Entry, NewOutcome
-from jepsen.simulation.workloads.jobs import JobChecker
+from jepsen.simulation.workloads.jobs import REQUEST_LAW, JobChecker
 
 REQUEST = RequestId("a", 1, 1)
 
@@ -61,6 +63,9 @@ class Bench:
         self.checker.applied(entry)
         # The state machine is empty, so its comparison with the checker has its own test.
         self.violations = [law for law in self.violations if law != "jobs"]
+
+    def request_cancel(self) -> None:
+        self.apply(CancelJob(1, running=True), Cancelled(1, False, "reserved", 10, True))
 
     def put(self, job: int = 1, delay_ms: int = 0, key: str | None = None) -> None:
         self.apply(PutJob("t", b"", delay_ms=delay_ms, key=key), JobPut(job, "t", "ready"))
@@ -128,6 +133,48 @@ def test_a_cancelled_reservation_is_detected(bench: Bench) -> None:
         "exactly one end of a job",
         "no worker after a cancel",
     ]
+
+
+def test_a_requested_cancel_is_accepted(bench: Bench) -> None:
+    bench.reserve(5)
+    bench.request_cancel()
+    bench.apply(TouchJob(1, 5), Touched(1, "t", 60_000, cancel_requested=True))
+    bench.apply(ReleaseJob(1, 5), JobMoved(1, "t", "cancelled"))
+    bench.apply(CancelJob(1, running=True), Cancelled(1, False, "gone", None))
+    assert bench.violations == []
+
+
+@pytest.mark.parametrize(
+    ("command", "outcome"),
+    [
+        (TouchJob(1, 5), Touched(1, "t", 60_000)),
+        (ReleaseJob(1, 5), JobMoved(1, "t", "ready")),
+        (FailJob(1, 5), JobMoved(1, "t", "failed")),
+        (CancelJob(1, running=True), Cancelled(1, False, "reserved", 10)),
+    ],
+)
+def test_an_ignored_cancel_request_is_detected(
+    bench: Bench, command: Command, outcome: Outcome
+) -> None:
+    bench.reserve(5)
+    bench.request_cancel()
+    bench.apply(command, outcome)
+    assert bench.violations == [REQUEST_LAW]
+
+
+def test_a_cancel_that_no_client_has_requested_is_detected(bench: Bench) -> None:
+    bench.reserve(5)
+    bench.apply(TouchJob(1, 5), Touched(1, "t", 60_000, cancel_requested=True))
+    bench.apply(ReleaseJob(1, 5), JobMoved(1, "t", "cancelled"))
+    bench.apply(CancelJob(1), Cancelled(1, False, "reserved", 10, cancel_requested=True))
+    assert bench.violations == [REQUEST_LAW] * 3
+
+
+def test_another_attempt_after_a_cancel_request_is_detected(bench: Bench) -> None:
+    bench.reserve(5)
+    bench.request_cancel()
+    bench.reserve(6, 1_000)
+    assert bench.violations == ["exactly one end of a job"]
 
 
 def test_an_accepted_stale_token_is_detected(bench: Bench) -> None:

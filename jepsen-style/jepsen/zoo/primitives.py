@@ -265,14 +265,19 @@ def _reserved_cancelled() -> Off:
     """A reserved job can be cancelled, although its worker has it."""
     cancel = Jobs._cancel
 
-    def ruthless(self: Jobs, job_id: int | None) -> Cancelled:
+    def ruthless(self: Jobs, job_id: int | None, running: bool) -> Cancelled:
         job = None if job_id is None else self.store.jobs.get(job_id)
         if job is None or job.reservation is None:
-            return cancel(self, job_id)
+            return cancel(self, job_id, running)
         self.store.remove(job, "cancelled")
         return Cancelled(job.id, True, "gone", None)
 
     return replaced(Jobs, _cancel=ruthless)
+
+
+def _cancel_request_lost() -> Off:
+    """A job whose worker was asked to stop runs again if that worker dies."""
+    return edited(JobStore, "_on_ttr", ("self.cancel_if_requested(job)", "False"))
 
 
 def _delays_cut() -> Off:
@@ -737,6 +742,15 @@ PLANTS: Final = (
         _reserved_cancelled,
         Simulated(frozenset({"no worker after a cancel"}), "mixed", "jobs", seconds=_SECONDS),
         Real(frozenset({"K7 jobs", "K1 linearizable jobs"}), "jobs", "none", 8.0),
+    ),
+    Plant(
+        "jobs-cancel-running",
+        "a requested cancel is lost when the reservation times out",
+        "jobs",
+        _cancel_request_lost,
+        Simulated(
+            frozenset({"a requested cancel takes effect"}), "mixed", "jobs", seconds=_SECONDS
+        ),
     ),
     Plant(
         "jobs-early",

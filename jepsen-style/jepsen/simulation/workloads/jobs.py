@@ -68,6 +68,7 @@ ORDERS = "orders"
 """The tube with groups and settings. Schedules put jobs into it too."""
 
 PERIOD_MS = 700
+REQUEST_LAW = "a requested cancel takes effect"
 
 
 @dataclass(slots=True)
@@ -87,6 +88,7 @@ class Live:
         due_ms: cluster time before which it cannot be reserved from its tube.
         date_ms: wall time at which its delay must have ended.
         times: `created_at_ms` and `due_at_ms` of its reservations; None if they are unknown.
+        failures: those that count for its limit, at the start of its last reservation.
     """
 
     tube: str
@@ -98,6 +100,12 @@ class Live:
     lost: Held | None = None  # It may end at any step of this entry.
     is_scheduled: bool = False
     times: tuple[int, int] | None = None
+    failures: int = 0
+    cancel_requested: bool = False
+
+    def may_be_cancelled(self, entry: Entry) -> bool:
+        """Return whether a requested cancel may take effect at any step of this entry."""
+        return self.cancel_requested and (self.held is None or self.held.session in entry.ending)
 
 
 @dataclass(slots=True)
@@ -153,7 +161,7 @@ class OrderRules:
                 assert isinstance(put, PutJob)
                 keep_ms = self.settings.keep_ms if put.keep_ms is None else put.keep_ms
                 self.orders[id] = Order(put.group, keep_ms, is_scheduled=put.group == "cron")
-            elif (order := self.orders.get(id)) is not None:
+            elif event.what != "cancel_requested" and (order := self.orders.get(id)) is not None:
                 if event.what == "reserved":
                     if event.token not in by_id:
                         self._check_limits(entry, id, order)
@@ -237,7 +245,7 @@ class JobChecker(Checker):
     def applied(self, entry: Entry) -> None:
         """Process expired reservations and ended sessions, then the outcomes in order."""
         wall_ms = entry.machine.core.wall_ms
-        for job in self._live.values():
+        for number, job in list(self._live.items()):
             if job.date_ms is not None and job.date_ms <= wall_ms:
                 job.due_ms = 0
             job.lost = None
@@ -247,6 +255,7 @@ class JobChecker(Checker):
             if is_due and not entry.is_late:
                 job.held = None
                 self.count("timed out")
+                self._end_if_requested(entry, number)
             elif is_due or job.held.session in entry.ending:
                 job.held, job.lost = None, job.held
         for tube in entry.machine.jobs.store.tubes.values():
@@ -266,16 +275,30 @@ class JobChecker(Checker):
                 self.count("retried")
         self._follow_keys(entry)
         self._purged(entry)
-        for number, job in self._live.items():
+        for number, job in list(self._live.items()):
             if job.held is not None and entry.has_lost(job.held.session, job.held.token):
                 job.held = None  # The job was reserved and lost in the same entry.
             elif job.held is None and job.lost is not None and entry.is_late:
                 found = entry.machine.jobs.views.job(number, entry.now_ms)
                 if found and found.token == job.lost.token and job.lost.session not in entry.gone:
                     job.held = job.lost  # Its end is left to a later entry.
+            if job.held is None:
+                self._end_if_requested(entry, number)
         for session in entry.ending:
             self._kept.pop(session, None)
         self._compare(entry.index, entry.machine)
+
+    def _end_if_requested(self, entry: Entry, number: int) -> None:
+        """Check that a job whose reservation has ended is cancelled without a failure, if a client has requested that."""
+        job, store = self._live[number], entry.machine.jobs.store
+        if not job.cancel_requested:
+            return
+        if number in store.jobs:
+            self.complain(REQUEST_LAW, f"job {number} still exists after {entry.index}")
+        kept = store.finished.by_id.get(number)
+        if kept and kept.history and kept.history.counted_failures != job.failures:
+            self.complain(REQUEST_LAW, f"{kept} at {entry.index}: expected {job.failures} failures")
+        self._end(number, "cancelled while running")
 
     def _follow_keys(self, entry: Entry) -> None:
         """Give retried jobs their keys back, and check that no other job has them."""
@@ -321,8 +344,9 @@ class JobChecker(Checker):
             if outcome.job not in self._live:
                 self.complain("jobs", f"{outcome} at {entry.index}: the job does not exist")
             self.count("duplicate")
-        elif isinstance(outcome, Cancelled):
+        elif isinstance(outcome, Cancelled) and isinstance(command, CancelJob | CancelKey):
             self._cancelled(entry, outcome)
+            self._requested(entry, command, outcome)
         elif isinstance(outcome, (JobDeleted, JobMoved, Touched)):
             self._done(entry, command, outcome)
         elif isinstance(outcome, TubesKept) and isinstance(command, KeepTubes):
@@ -338,7 +362,8 @@ class JobChecker(Checker):
         if command.replace:
             self._replace(entry, command, outcome.job)
         for number, job in self._live.items():
-            if command.key is not None and (job.tube, job.key) == (command.tube, command.key):
+            has_key = command.key is not None and (job.tube, job.key) == (command.tube, command.key)
+            if has_key and not job.may_be_cancelled(entry):
                 self.complain(
                     "one job per key",
                     f"{outcome} at {entry.index} has the same key as job {number}",
@@ -380,6 +405,8 @@ class JobChecker(Checker):
         if job is None:
             self.complain("exactly one end of a job", f"{where}: {self._gone.get(one.job)}")
             return
+        if job.cancel_requested:
+            self.complain(REQUEST_LAW, f"{where}: the job is reserved again")
         if job.held is not None and job.held.session not in entry.ending:
             self.complain(
                 "one worker at a time", f"{where} while the job is reserved by {job.held}"
@@ -390,7 +417,7 @@ class JobChecker(Checker):
             )
         if job.times not in {None, (one.created_at_ms, one.due_at_ms)}:
             self.complain("the times of a job", f"{where}: expected {job.times}")
-        job.due_ms, job.date_ms = 0, None
+        job.due_ms, job.date_ms, job.failures = 0, None, one.failures
         # With a session, the response has only the time until it expires, and it may be renewed.
         lasts_ms = one.ttr_ms if session is None else hold_ms or job.ttr_ms
         job.held = Held(one.token, session, entry.now_ms + lasts_ms)
@@ -412,8 +439,16 @@ class JobChecker(Checker):
             if job is None or (job.held or job.lost) is None:
                 self.complain("no worker after a cancel", f"{where}: the job is not reserved")
             self.count("too late to cancel")
-        elif job is not None:
+        elif job is not None and not job.may_be_cancelled(entry):
             self.complain("exactly one end of a job", f"{where}: the job exists")
+
+    def _requested(self, entry: Entry, command: CancelJob | CancelKey, outcome: Cancelled) -> None:
+        """Note that the worker of a job is asked to stop."""
+        if outcome.cancel_requested != (command.running and outcome.state == "reserved"):
+            self.complain(REQUEST_LAW, f"{outcome} for {command} at {entry.index}")
+        if outcome.cancel_requested and (job := self._live.get(outcome.job or 0)):
+            job.cancel_requested = True
+            self.count("cancel requested")
 
     def _done(
         self, entry: Entry, command: Command | None, outcome: JobDeleted | JobMoved | Touched
@@ -436,11 +471,17 @@ class JobChecker(Checker):
         if isinstance(outcome, JobDeleted):
             self._end(outcome.job, "deleted")
         elif isinstance(outcome, Touched):
+            if outcome.cancel_requested != job.cancel_requested:
+                self.complain(REQUEST_LAW, f"{where}: expected {job.cancel_requested}")
             held = job.held or job.lost
             if outcome.expires_in_ms < job.ttr_ms and not (held and held.session):
                 self.complain("a touch gives a whole TTR", f"{where}: the TTR is {job.ttr_ms} ms")
             if held is not None:
                 held.until_ms = entry.now_ms + max(job.ttr_ms, outcome.expires_in_ms)
+        elif job.cancel_requested or outcome.state == "cancelled":
+            if not job.cancel_requested or outcome.state != "cancelled":
+                self.complain(REQUEST_LAW, f"{where}: the job is {job}")
+            self._end_if_requested(entry, outcome.job)
         else:
             job.held = None
             is_delayed = isinstance(command, ReleaseJob) and command.delay_ms and not command.error
@@ -616,9 +657,13 @@ def _do(client: Client, session: Session | None, put: list[int]) -> Part:
         yield from _work(client, session)
     elif draw < 0.93 and put:
         job = rng.choice(put)
-        yield from client.call(rng.choice((CancelJob, CancelJob, KickJob))(job))
+        yield from client.call(
+            rng.choice((CancelJob(job), CancelJob(job, running=True), KickJob(job)))
+        )
     elif draw < 0.96:
-        yield from client.call(CancelKey(rng.choice(TUBES), f"k{rng.randrange(4)}"))
+        yield from client.call(
+            CancelKey(rng.choice(TUBES), f"k{rng.randrange(4)}", rng.random() < 0.5)
+        )
     elif draw < 0.975:
         yield from client.call(KickTube(rng.choice(TUBES), rng.choice((1, 3, 100))))
     elif draw < 0.98:
@@ -693,6 +738,11 @@ def _work(client: Client, session: Session | None) -> Part:
         held = tuple((one.job, one.token) for one in outcome.jobs)
         yield from client.call(DeleteJobs(outcome.jobs[0].tube, held))
         return
+    if outcome.jobs and session is not None and rng.random() < 0.1:
+        # A user cancels the job, and the worker exits.
+        yield from client.call(CancelJob(outcome.jobs[0].job, running=True))
+        yield from session.end()
+        return
     for one in outcome.jobs:
         yield Pause(1 + int(rng.expovariate(1 / (80 * MS))))
         if rng.random() < 0.1:
@@ -706,6 +756,12 @@ def _finish(client: Client, one: Reservation) -> Part:
     if rng.random() < 0.05:
         # An operator cancels the job. Its worker does not know, and continues.
         yield from client.call(rng.choice((DeleteJob, ReleaseJob, FailJob))(job, token))
+    elif rng.random() < 0.1:
+        # A user asks the worker to stop.
+        yield from client.call(
+            CancelKey(one.tube, one.key, running=True) if one.key else CancelJob(job, running=True)
+        )
+        draw /= 3  # The worker then rarely finishes the job.
     if draw < 0.1:
         return  # Forget the job: its reservation expires.
     if draw < 0.2:
