@@ -242,13 +242,33 @@ async def test_retry_cancel_and_fail_a_job(shop: Shop, page: Page) -> None:
     await visit(page, "job?id=3", "Job #3")
     await page.get_by_role("button", name="Live").click()
     await api.post("/v1/jobs/3/reserve", {})
-    await _act(main, "Cancel job", "already reserved")
-    await page.keyboard.press("Escape")
+    await _act(main, "Cancel job", "The worker of job #3 was asked to stop")
     await page.reload()
-    await _act(main, "Fail job", "Job #3 has failed")
+    await _act(main, "Fail job", "Job #3 was cancelled")
 
     await visit(page, "job?id=5", "Job #5")
     await expect(page.locator("pre").last).to_contain_text(str(WEBHOOK_BODY["order"]))
+
+
+async def test_cancel_a_running_job(shop: Shop, page: Page) -> None:
+    main, dialog = page.get_by_role("main"), page.get_by_role("dialog")
+    [job] = [run["job"] for run in (await shop.api.get("/v1/schedules/clean-up")).body["runs"]]
+    tube = (await shop.api.get(f"/v1/jobs/{job}")).body["tube"]
+    await visit(page, f"job?id={job}", f"Job #{job}")
+    await main.get_by_role("button", name="Cancel job").click()
+    await expect(dialog).to_contain_text("done if the function still succeeds")
+    await page.keyboard.press("Escape")
+    await _act(main, "Cancel job", "was asked to stop")
+    await expect(main.locator(".badge")).to_have_text(["reserved", "cancel requested"])
+    await expect(main.get_by_role("button")).to_have_text(["Fail job"])
+    await _check_accessibility(page)
+    for address, heading in (
+        (f"tube?name={tube}", tube),
+        ("schedule?name=clean-up", "clean-up"),
+        ("workers", "Workers"),
+    ):
+        await visit(page, address, heading)
+        await expect(main.locator(".badge", has_text="cancel requested")).to_have_count(1)
 
 
 async def test_empty_lists_name_the_command_that_fills_them(api: Api, page: Page) -> None:
@@ -397,9 +417,10 @@ async def test_actions_affect_only_the_selected_jobs(api: Api, page: Page) -> No
     await main.get_by_role("button", name="Cancel selected").click()
     await expect(dialog).to_contain_text("3 jobs: #2, #3, #4")
     await api.post("/v1/jobs/3/reserve", {})
+    await api.delete("/v1/jobs/4")
     await dialog.get_by_role("button", name="Cancel selected").click()
     await expect(dialog.get_by_role("alert")).to_have_text(
-        "Cancelled 2 of 3 jobs: job 3 is already reserved."
+        "Cancelled 1 of 3 jobs, and asked 1 running job to stop: job 4 is already gone."
     )
     assert (await ids("ready"), await ids("delayed")) == ([1], [5, 6])
     await page.keyboard.press("Escape")
@@ -411,6 +432,13 @@ async def test_actions_affect_only_the_selected_jobs(api: Api, page: Page) -> No
     await put("1h")
     await _act(main, "Retry selected", "Retried 1 of 2 jobs: job 5 is already")
     assert (await ids("ready"), await ids("delayed")) == ([1, 6], [7])
+
+    await page.keyboard.press("Escape")
+    await api.post("/v1/jobs/6/reserve", {})
+    await main.get_by_role("link", name="reserved").click()
+    await expect(boxes).to_have_count(1)  # The cancel of job 3 is already requested.
+    await page.get_by_label("Select job #6").check()
+    await _act(main, "Cancel selected", "asked 1 running job to stop.")
 
 
 def _put_order(

@@ -47,6 +47,8 @@ const GROUPS_SHOWN = 5;
 const GROUPS_MAX = 1_000;
 const SUSPECTS =
   "The workers of a suspect have died several times, so a worker gets only a few suspects at a time.";
+const STOPPING =
+  "The job stays reserved until its function has ended. It is then cancelled, or done if the function still succeeds.";
 
 const STATES = /** @type {const} */ ([
   "failed",
@@ -216,10 +218,10 @@ async function list(reader, selector, after) {
         <div class="tools">${retryAll(selector)}${purgeAll(selector)}</div>
       </div>`,
     search && progressOf(search),
-    jobs.some(canChange) && selection(tube, jobs),
+    jobs.some(canCancel) && selection(tube, jobs),
     table(jobs, (job) => job.job, {
       Job: (job) => [
-        canChange(job) &&
+        canCancel(job) &&
           html`<input type="checkbox" value=${job.job} aria-label="Select job #${job.job}" />`,
         link(`#${job.job}`, "job", { id: job.job }),
         small(job.key && shorten(job.key, 40)),
@@ -290,6 +292,7 @@ export async function job(reader, { id = "" }) {
       ],
     ),
     job.suspect && notice("warning", `This job is a suspect. ${SUSPECTS}`),
+    job.cancel_requested && notice("warning", `The worker is asked to stop. ${STOPPING}`),
     facts({
       State: stateOf(job),
       Attempts: [job.attempts, small(`${job.failures} failed, ${job.timeouts} timed out`)],
@@ -320,9 +323,13 @@ export function retryFacts(retry) {
   };
 }
 
+/** @param {boolean | undefined} isRequested */
+export const cancelBadge = (isRequested) => isRequested && [" ", badge("cancel requested", "warning")];
+
 /** @param {Api.JobView} job */
-const stateOf = ({ state, suspect, session, worker, time_left_ms, blocked_by }) => [
+const stateOf = ({ state, cancel_requested, suspect, session, worker, time_left_ms, blocked_by }) => [
   badge(state, TONES[state]),
+  cancelBadge(cancel_requested),
   suspect && [" ", badge("suspect", "warning")],
   small(session ? ["by ", sessionLink(session)] : worker && `by ${worker}`),
   small(
@@ -335,32 +342,37 @@ const stateOf = ({ state, suspect, session, worker, time_left_ms, blocked_by }) 
   small(time_left_ms && `${duration(time_left_ms)} left`),
 ];
 
-/**
- * A reserved job belongs to its worker, and a finished one cannot change.
- * @param {Api.JobView} job
- */
-const canChange = (job) => !["reserved", "done", "cancelled"].includes(job.state);
+/** @param {Api.JobView} job */
+const canCancel = (job) => !job.cancel_requested && !["done", "cancelled"].includes(job.state);
 
 /** @param {Api.JobView} job */
 const canRetry = (job) => RETRIED_STATES.includes(job.state) || (job.suspect && job.state === "ready");
 
 /** @param {Api.JobView} job */
 function actionsOf(job) {
-  if (job.state === "reserved") return fail(job);
-  return canChange(job) ? [canRetry(job) && retry(job), cancel(job)] : "";
+  const buttons = [
+    canRetry(job) && retry(job),
+    canCancel(job) && cancel(job),
+    job.state === "reserved" && fail(job),
+  ];
+  return buttons.some(Boolean) ? buttons : "";
 }
 
 /** @param {Api.JobView} job */
-const fail = ({ job, tube }) =>
+const fail = ({ job, tube, cancel_requested }) =>
   button({
     label: "Fail job",
     question: `Take job #${job} from its worker?`,
-    effect: "The worker continues until its next touch. The job stays failed until you retry or cancel it.",
+    effect: cancel_requested
+      ? "Its cancel is requested, so the job is cancelled at once. The next job of its group can then start, although the function may still run."
+      : "The worker continues until its next touch. The job stays failed until you retry or cancel it.",
     needs: [`admin jobs/${tube}`],
     isDangerous: true,
     async run(send) {
-      await send("POST /v1/jobs/{job}/fail", { job }, { force: true });
-      return `Job #${job} has failed.`;
+      const { state } = await send("POST /v1/jobs/{job}/fail", { job }, { force: true });
+      if (state === "failed") return `Job #${job} has failed.`;
+      leave(tube);
+      return `Job #${job} was cancelled.`;
     },
   });
 
@@ -379,28 +391,29 @@ function retry(job) {
     effect: `It becomes ready, and the next worker of “${job.tube}” can reserve it.`,
     needs: [`use jobs/${job.tube}`],
     async run(send) {
-      const [failure] = await failuresOf(send, [job], retrying);
-      if (failure) throw new Problem(409, failure);
+      const { failures } = await sendForEach(send, [job], retrying);
+      if (failures.length) throw new Problem(409, failures[0]);
       return `Job #${job.job} was retried.`;
     },
   });
 }
 
 /**
- * Send a command for each job, and return why some of them had no effect.
+ * Send a command for each job, and return why some of them had no effect, and how many jobs are asked to stop.
  * @param {Send} send
  * @param {Api.JobView[]} jobs
  * @param {(job: Api.JobView) => object} commandFor
  */
-async function failuresOf(send, jobs, commandFor) {
-  /** @type {{answers: {body: {detail?: string, cancelled?: boolean, retried?: number, blocked?: Api.BlockedJob[], state?: string}}[]}} */
+async function sendForEach(send, jobs, commandFor) {
+  /** @type {{answers: {body: {detail?: string, cancelled?: boolean, cancel_requested?: boolean, retried?: number, blocked?: Api.BlockedJob[], state?: string}}[]}} */
   const { answers } = await send("POST /v1/batch", {}, { commands: jobs.map(commandFor) });
-  return answers.flatMap(({ body }, at) => {
+  const failures = answers.flatMap(({ body }, at) => {
     if (body.detail) return body.detail;
     if (body.blocked?.length) return describeBlocked(body.blocked);
-    const hadEffect = body.cancelled ?? body.retried;
+    const hadEffect = body.cancelled || body.cancel_requested || body.retried;
     return hadEffect ? [] : `job ${jobs[at].job} is already ${body.state ?? "reserved, retried or deleted"}`;
   });
+  return { failures, stopping: answers.filter(({ body }) => body.cancel_requested).length };
 }
 
 /** @param {string} tube */
@@ -436,16 +449,20 @@ const resume = (tube) =>
   });
 
 /** @param {Api.JobView} job */
-const cancel = ({ job, tube }) =>
+const cancel = ({ job, tube, state }) =>
   button({
     label: "Cancel job",
     question: `Cancel job #${job}?`,
-    effect: `It is deleted from “${tube}” and will not run. This cannot be undone.`,
+    effect:
+      state === "reserved"
+        ? `Its worker is asked to stop. ${STOPPING} This cannot be undone.`
+        : `It is deleted from “${tube}” and will not run. If a worker takes it first, that worker is asked to stop. This cannot be undone.`,
     needs: [`use jobs/${tube}`],
     isDangerous: true,
     async run(send) {
-      const { cancelled, state } = await send("DELETE /v1/jobs/{job}", { job });
-      if (!cancelled) throw new Problem(409, `the job was not cancelled, because it is already ${state}`);
+      const { cancelled, cancel_requested } = await send("DELETE /v1/jobs/{job}", { job, running: "true" });
+      if (cancel_requested) return `The worker of job #${job} was asked to stop.`;
+      if (!cancelled) throw new Problem(409, "the job was not cancelled, because it is already gone");
       leave(tube);
       return `Job #${job} was cancelled.`;
     },
@@ -479,10 +496,10 @@ const SELECTED = {
     effect: "They become ready now, including delayed ones.",
   },
   Cancel: {
-    appliesTo: canChange,
-    commandFor: (/** @type {Api.JobView} */ { job }) => ({ call: "cancelJob", job }),
+    appliesTo: canCancel,
+    commandFor: (/** @type {Api.JobView} */ { job }) => ({ call: "cancelJob", job, running: true }),
     done: "cancelled",
-    effect: "They are deleted and will not run. This cannot be undone.",
+    effect: `They are deleted and will not run. If a job is reserved, its worker is asked to stop. ${STOPPING} This cannot be undone.`,
   },
 };
 
@@ -509,8 +526,9 @@ function onSelected(tube, jobs, verb) {
     needs: [`use jobs/${tube}`],
     isDangerous: verb === "Cancel",
     async run(send) {
-      const failures = await failuresOf(send, selected, commandFor);
-      const result = `${done} ${selected.length - failures.length} of ${count(selected.length, "job")}`;
+      const { failures, stopping } = await sendForEach(send, selected, commandFor);
+      let result = `${done} ${selected.length - failures.length - stopping} of ${count(selected.length, "job")}`;
+      if (stopping) result += `, and asked ${count(stopping, "running job")} to stop`;
       if (failures.length) throw new Problem(409, `${result}: ${failures.join("; ")}`);
       return sentence(result);
     },

@@ -3,6 +3,7 @@
 import { sessionLink } from "../sessions.js";
 import { duration, number } from "../format.js";
 import { badge, facts, filter, heading, hint, html, link, nothing, notice, small, table } from "../ui.js";
+import { cancelBadge } from "./jobs.js";
 import { some } from "./locks.js";
 
 /** @param {Api.WorkerActivity} activity */
@@ -51,7 +52,7 @@ function source({ tube, pool }) {
 }
 
 /** @param {Api.WorkerActivity} activity */
-function work({ tube, pool, job, task, held_for_ms }) {
+function work({ tube, pool, job, task, held_for_ms, cancel_requested }) {
   const target = job ? link(`Job #${job}`, "job", { id: job }) : link(task, "task", { pool, id: task });
-  return html`${target} <span class="muted">of ${tube ?? pool}, for</span> ${duration(held_for_ms)}`;
+  return html`${target} <span class="muted">of ${tube ?? pool}, for</span> ${duration(held_for_ms)}${cancelBadge(cancel_requested)}`;
 }
