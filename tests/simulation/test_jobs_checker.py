@@ -49,7 +49,7 @@ def a_touch_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def released_jobs_are_ready_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     """The delay is ignored."""
-    slip(monkeypatch, "release", ("make_ready(job, delay_ms, at_ms)", "make_ready(job)"))
+    slip(monkeypatch, "_postpone", ("make_ready(job, delay_ms, at_ms)", "make_ready(job)"))
 
 
 def slip(monkeypatch: pytest.MonkeyPatch, function: str, change: tuple[str, str]) -> None:
@@ -72,7 +72,7 @@ def jobs_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:
         (reservations_end_early, {"one worker at a time", "jobs"}),
         (a_touch_does_nothing, {"a touch gives a whole TTR"}),
         (released_jobs_are_ready_at_once, {"no job early"}),
-        (jobs_remain_with_ended_sessions, {"jobs"}),
+        (jobs_remain_with_ended_sessions, {"jobs", "a requested cancel takes effect"}),
     ],
     ids=lambda value: value.__name__ if callable(value) else "",
 )

@@ -275,6 +275,13 @@ class JobChecker(Checker):
                 self.count("retried")
         self._follow_keys(entry)
         self._purged(entry)
+        self._settle_reservations(entry)
+        for session in entry.ending:
+            self._kept.pop(session, None)
+        self._compare(entry.index, entry.machine)
+
+    def _settle_reservations(self, entry: Entry) -> None:
+        """Find out which of the reservations that could end during an entry have ended."""
         for number, job in list(self._live.items()):
             if job.held is not None and entry.has_lost(job.held.session, job.held.token):
                 job.held = None  # The job was reserved and lost in the same entry.
@@ -284,9 +291,6 @@ class JobChecker(Checker):
                     job.held = job.lost  # Its end is left to a later entry.
             if job.held is None:
                 self._end_if_requested(entry, number)
-        for session in entry.ending:
-            self._kept.pop(session, None)
-        self._compare(entry.index, entry.machine)
 
     def _end_if_requested(self, entry: Entry, number: int) -> None:
         """Check that a job whose reservation has ended is cancelled without a failure, if a client has requested that."""
