@@ -443,7 +443,7 @@ def test_a_command_ends_with_its_reservation(tmp_path: Path) -> None:
             assert process.stderr is not None
             command = int(await process.stdout.readline())
             await asyncio.to_thread(stop.close)
-            while b" is lost: " not in (told := await process.stderr.readline()):
+            while b" not renewed " not in (told := await process.stderr.readline()):
                 assert told
             await ended(command)
 
