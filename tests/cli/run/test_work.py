@@ -342,7 +342,9 @@ def test_an_interrupted_command_keeps_its_work_until_a_loss(
 
     with contextlib.ExitStack() as stack:
         shell = Shell(stack.enter_context(serving()), tmp_path)
-        words = work_once(shell, kind, STUBBORN, *{option, "--grace=0"}, "--kill-after=50s", ttl="3s")
+        words = work_once(
+            shell, kind, STUBBORN, *{option, "--grace=0"}, "--kill-after=50s", ttl="3s"
+        )
         asyncio.run(interrupted(words))
 
 
