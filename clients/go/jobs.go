@@ -265,6 +265,8 @@ func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 	var result json.RawMessage
 	if first, err := c.renewBeforeUse(ctx, first, first.interval(), touch); err == nil {
 		l := c.startLease(context.Background(), name, first, touch)
+		running, ended := context.WithCancel(context.Background())
+		stop := context.AfterFunc(l.ctx, func() { renewAfterLoss(running, l) })
 		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Name: r.Name, Body: r.Body, Token: r.Token,
 			Attempt: r.Attempt, Failures: r.Failures, MaxFailures: r.MaxFailures, Group: r.Group,
 			CreatedAt: time.UnixMilli(r.CreatedAtMs), DueAt: time.UnixMilli(r.DueAtMs)}
@@ -276,6 +278,8 @@ func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 			}
 			return err
 		})
+		stop()
+		ended()
 		l.cancel(ErrReleased)
 	}
 	started()
@@ -293,6 +297,16 @@ func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 	defer cancel()
 	if err := w.report(cleanup, r, outcome); err != nil && outcome != errInterrupted {
 		w.logUnended(r.Job, err)
+	}
+}
+
+// renewAfterLoss renews a job until ctx is done, or the cluster refuses. The lease stays lost. A handler
+// may ignore its context, and outlast an outage. Its job would then expire, and run again beside it.
+func renewAfterLoss(ctx context.Context, l *lease) {
+	for t := l.current(); sleep(ctx, t.interval()); {
+		if _, err := l.renew(ctx, t.attemptTimeout()); isAny(err, ErrLost, ErrClosed) {
+			return
+		}
 	}
 }
 

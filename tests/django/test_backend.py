@@ -54,11 +54,19 @@ def test_a_task_and_its_result(shop: Any, make: Any, coterie: VirtualCluster) ->
     assert result.return_value == result.id
 
 
-def test_a_task_is_cancelled_by_the_id_of_its_result(shop: Any, make: Any) -> None:
+def test_a_task_is_cancelled_by_the_id_of_its_result(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
     backend, result = make(RETRIES=0), shop.add.enqueue(1)
     assert [backend.cancel(result.id) for _ in range(2)] == [True, False]
     result.refresh()
     assert (result.status, result.errors) == ("FAILED", [])
+    running = shop.add.enqueue(2)
+    [job] = coterie.client().tube("shop/default").reserve()
+    assert not backend.cancel(running.id, running=True)
+    job.release()
+    running.refresh()
+    assert (running.status, running.attempts, result.attempts) == ("FAILED", 1, 0)
     failed = finished(backend, shop.add.enqueue(1, "text"))
     assert not backend.cancel(failed.id)
     assert backend.get_result(failed.id).errors == failed.errors != []

@@ -17,7 +17,7 @@ variants:
   # Something that the client renews with $renewal; $extends matches all requests that extend it.
   # `client-has-lease` sets $held, and `client-checks` starts the command `check`.
   lease:
-    session:
+    session: &session
       variables: {renewal: keepalive, extends: keepalive}
       sequences:
         client-has-lease: [{use: client-holds}, {set: {held: $grant}}]
@@ -31,7 +31,7 @@ variants:
         client-checks: [{do: check, token: $held.token, as: check, background: true}]
         rival-takes-over: [{use: rival-reserves}]
         rival-gets-nothing: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: $wait}, expect: {jobs: []}}]
-    task:
+    task: &task
       variables: {renewal: keepalive, extends: 'keepalive|/work '}
       sequences:
         client-has-lease: [{use: client-has-task}, {set: {held: $task}}]
@@ -40,6 +40,7 @@ variants:
         rival-gets-nothing:
           - {use: new-rival}
           - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: $wait}, expect: {tasks: []}}
+  session-lease: {session: *session, task: *task}
   # `function-runs` starts $service with a concurrency of 1, $ttl_ms and $max_run_ms; its function has $held.
   # `work-is-replaced` takes that away by force, and offers new work.
   # `service-waits` starts one that has nothing to do until `work-arrives`.

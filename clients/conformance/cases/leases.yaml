@@ -110,9 +110,10 @@
     - {reply: check, expect: lost}
     - {event: lost, id: $held.id}
 
+# For a job, see lost-job-is-kept-until-its-function-ends.
 - name: loss-is-final
   rule: L5
-  each: [lease]
+  each: [session-lease]
   pushes: false
   steps:
     - {use: client-has-lease, ttl_ms: 4000}

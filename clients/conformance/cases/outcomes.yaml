@@ -41,6 +41,22 @@
     - {cluster: GET /v1/jobs/$second.job, expect: {releases: 1, failures: 0, timeouts: 0, suspect: false}}
     - {cluster: GET /v1/jobs/$third.job, expect: {releases: 1, failures: 0, timeouts: 0, suspect: false}}
 
+- name: lost-job-is-kept-until-its-function-ends
+  rule: J12
+  cluster: own
+  alone: true
+  steps:
+    - {use: client-has-three-jobs, ttr: 10s}
+    - {kill: all}
+    - {event: lost, token: $first.token}
+    - {start: all}
+    # The function ignores its interruption for longer than the TTR.
+    - {no_event: started, for_ms: 12000}
+    - {do: check, token: $first.token, expect: lost}
+    - {cluster: GET /v1/jobs/$first.job, expect: {state: reserved, timeouts: 0}}
+    - {do: finish, token: $first.token}
+    - {poll: GET /v1/jobs/$first.job, expect: {state: done, attempts: 1, failures: 0}}
+
 - name: job-is-released-if-its-first-touch-fails
   rule: J12
   steps:

@@ -35,7 +35,7 @@ from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, check_callbacks
 from coterie.client.objects import BaseObject, Moment
 from coterie.client.rpc import batches, operations
-from coterie.client.rpc.connection import LOG, Connection
+from coterie.client.rpc.connection import LOG, TOKEN_PAUSE_MS, Connection
 from coterie.client.rpc.job_selection import (
     ANY,
     Selector,
@@ -59,7 +59,14 @@ from coterie.client.rpc.payloads import (
     traceback_of,
 )
 from coterie.client.rpc.process_name import worker_name
-from coterie.client.rpc.requests import ApiRequest, Operation, rate_setting, setting
+from coterie.client.rpc.requests import (
+    ApiRequest,
+    Operation,
+    Request,
+    Response,
+    rate_setting,
+    setting,
+)
 from coterie.client.rpc.responses import (
     BlockedJob,
     FailureGroup,
@@ -622,8 +629,13 @@ class AsyncJob(Attempt):
 
     @property
     def cancel_requested(self) -> bool:
-        """Whether a renewal has shown that a client has cancelled the job. It then gets no further attempt."""
-        return self._hold.lease.cancel_requested
+        """Whether a renewal has shown that a client has cancelled the job.
+
+        If your function has read True, the job is cancelled even if the function then returns.
+        """
+        if is_requested := self._hold.lease.cancel_requested:
+            self._hold.has_warned = True
+        return is_requested
 
     @property
     def created_at(self) -> datetime:
@@ -763,18 +775,35 @@ class AsyncJob(Attempt):
         self._hold.grant_or_abandon()
         # A function may undo its work if `done` raises an error, so its worker must not repeat that request.
         self._unanswered = None if operation is operations.delete_job else (operation, fields)
-        sending = self._connection.persist(
-            request, self._replacements, left_ms=lambda: self._renewer.left_ms
-        )
         with self._renewer.paused():
             try:
-                response = await self._lost_if_refused(sending)
+                response = await self._lost_if_refused(self._send_while_held(request))
             except Refused:
                 self._unanswered = None
                 raise
             self._hold.end()
             self._renewer.stop()
         return response.body
+
+    async def _send_while_held(self, request: Request) -> Response:
+        """Try for as long as the reservation may last; the response shows whether it did."""
+        connection, slots = self._connection, self._connection.slots
+        request = slots.take(request, self._renewer.left_ms + 1_000)
+        try:
+            while True:
+                try:
+                    return await connection.call(
+                        request, timeout_ms=max(1_000, self._renewer.left_ms)
+                    )
+                except CoterieError as error:
+                    # A call can end up to a second early. The error of its function would then count as a failure.
+                    may_help = connection.needs_more_time(error) or connection.awaits_token(error)
+                    if not may_help or self._renewer.left_ms <= 0:
+                        raise
+                await asyncio.sleep(TOKEN_PAUSE_MS / 1_000)
+                self._renewer.ensure_held()
+        finally:
+            slots.free(request)
 
     async def _report(self, sending: Awaitable[T]) -> T:
         """Wait for the request with the outcome of a function. The token decides whether it counts, not the lease."""
@@ -812,6 +841,21 @@ async def take_over(job: AsyncJob, outcomes: OutcomeSender) -> None:
     if job._unanswered is not None and job._hold.grant is not None:
         operation, fields = job._unanswered
         await job._end_with(operation, **fields)
+
+
+async def renew_after_loss(job: AsyncJob, outcomes: OutcomeSender) -> None:
+    """Renew a job whose lease is lost, until its function has ended or the cluster refuses. The lease stays lost.
+
+    A function may ignore its interruption, and outlast the outage. Its job would then expire, and run again beside it.
+    """
+    lease, request = job._hold.lease, operations.touch_job(job.id, token=job._reserved.token)
+    with contextlib.suppress(CoterieError, ClientClosed):
+        while True:
+            await asyncio.sleep(lease.interval_ms / 1_000)
+            if job._renewer.is_stopped:
+                return
+            touched = request.decode(await outcomes.send(request, job._replacements))
+            lease.cancel_requested |= touched.cancel_requested
 
 
 async def release_after_loss(job: AsyncJob, outcomes: OutcomeSender) -> None:

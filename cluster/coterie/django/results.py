@@ -152,7 +152,8 @@ def stored_result(config: Config, job: JobView) -> Any:
     started_at, finished_at = returned.started_at, returned.finished_at
     worker = returned.worker or job.worker or (error.worker if error else None)
     # Not `job.attempts`, which also counts the workers that did not know the task.
-    attempts = job.failures + (status in {Status.RUNNING, Status.SUCCESSFUL})
+    was_interrupted = job.state == "cancelled" and job.attempts > job.releases + job.timeouts
+    attempts = job.failures + (was_interrupted or status in {Status.RUNNING, Status.SUCCESSFUL})
     # These times are from other clocks, and must still be in order.
     if started_at is None and attempts and job.started_at_ms is not None:
         started_at = max(enqueued_at, moment(job.started_at_ms))

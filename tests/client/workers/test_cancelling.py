@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import threading
+import time
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -73,7 +75,7 @@ async def test_a_job_is_kept_until_its_function_has_ended(
         assert not job.cancel_requested
         assert not await tube.cancel(key="k", running=True)
         coterie.advance("5s")
-        assert job.cancel_requested
+        assert job.lease.cancel_requested
         await until(lambda: "interrupted" in function.steps)
         coterie.advance("1h")
         assert [(each.state, each.cancel_requested) for each in await tube.jobs()] == [
@@ -87,6 +89,26 @@ async def test_a_job_is_kept_until_its_function_has_ended(
     assert lost == []
     levels = [each.levelno for each in caplog.records if "job 1 " in each.getMessage()]
     assert max(levels, default=0) == (logging.WARNING if ending == "fails" else 0)
+
+
+async def test_a_function_that_returns_because_of_the_request_is_not_done(
+    coterie: VirtualCluster, client: AsyncClient
+) -> None:
+    started = threading.Event()
+
+    def handle(job: Any) -> None:
+        started.set()
+        while not job.cancel_requested:
+            time.sleep(0.002)
+
+    worker = client.worker("t", handle=handle)
+    running = asyncio.create_task(worker.run())
+    await until(started.is_set)
+    worker.stop()
+    await client.tube("t").cancel(1, running=True)
+    coterie.advance("5s")
+    await running
+    assert (await client.tube("t").job(1)).state == "cancelled"
 
 
 async def test_a_thread_that_ignores_a_cancel_does_not_end_its_worker(
@@ -121,8 +143,9 @@ async def test_a_close_does_not_free_the_group_of_a_cancelled_thread(
         assert (first.state, first.failures) == ("cancelled", 0)
 
 
+@pytest.mark.parametrize("ends_job", [False, True])
 async def test_a_block_outside_of_a_worker_is_interrupted_too(
-    coterie: VirtualCluster, client: AsyncClient
+    coterie: VirtualCluster, client: AsyncClient, ends_job: bool
 ) -> None:
     [job] = await client.tube("t").reserve()
 
@@ -130,7 +153,11 @@ async def test_a_block_outside_of_a_worker_is_interrupted_too(
         async with job:
             await client.tube("t").cancel(1, running=True)
             coterie.advance("5s")
-            await asyncio.Future()
+            try:
+                await asyncio.Future()
+            finally:
+                if ends_job:
+                    await job.fail()
 
     with pytest.raises(LockLost, match="it was cancelled"):
         await work()

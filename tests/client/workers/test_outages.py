@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from coterie import AsyncClient, LockLost
+from coterie.api.jobs import TouchJob
 from coterie.client.jobs import AsyncJob
 from coterie.client.rpc import connection
 from coterie.client.rpc.clock import now_ms
@@ -162,6 +163,47 @@ async def test_an_interrupted_function_has_not_failed(
     assert (job.state, job.failures, len(lost)) == (state, 0, state == "ready")
 
 
+@pytest.mark.parametrize("kind", ["in_task", "in_thread"])
+async def test_a_function_that_outlasts_the_outage_keeps_its_job(
+    served: ServedNode, client: Outage, kind: str
+) -> None:
+    function = Function("returns")
+    worker = client.worker("t", handle=getattr(function, kind))
+    running = asyncio.create_task(worker.run())
+    await until(lambda: function.steps)
+    client.is_down, function.held.lease.interval_ms = True, 1
+    client.outlast_leases()
+    await until(lambda: "interrupted" in function.steps)
+    client.is_down = False
+    await until(lambda: sum(type(each) is TouchJob for each in served.node.taken) >= 3)
+    assert function.hold.state == "lost"
+    worker.stop()
+    function.may_end.set()
+    await running
+    assert (await client.tube("t").job(1)).state == "done"
+
+
+async def test_in_an_outage_the_repeats_take_turns(
+    client: Outage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """When the cluster serves one of them, the others follow without a pause."""
+    monkeypatch.setattr(connection, "TOKEN_PAUSE_MS", 200)
+    await client.tube("t").put_many(["x"] * 99, ttr="1h", keep="1h")
+
+    async def handle(_: AsyncJob) -> int:
+        client.is_down = True
+        worker.stop()
+        return 7
+
+    worker = client.worker("t", handle=handle, concurrency=100)
+    running = asyncio.create_task(worker.run())
+    await until(lambda: len(client.refused) > 101)
+    assert len(client.refused) < 200
+    client.is_down = False
+    await running
+    assert (await client.tube("t").show()).done == 100
+
+
 async def test_a_job_whose_first_renewal_fails_is_released(served: ServedNode) -> None:
     class AfterReserve(Outage):
         async def call(self, request: Request, **options: Any) -> Response:
@@ -199,6 +241,7 @@ async def test_the_grace_time_limits_the_wait_for_the_cluster(
     assert not running.done()
     worker.stop(grace=0)
     await running
+    assert "so they may run again: 1\n" in caplog.text
     await client.close()
     await until(lambda: "job 1 of t could not be finished" in caplog.text)
 

@@ -88,6 +88,12 @@ def cleans_up_slowly():
 
 
 @job
+def postpones_itself():
+    gated()
+    current_job().release(delay="1h")
+
+
+@job
 def fails():
     note("started")
     print("before the error")

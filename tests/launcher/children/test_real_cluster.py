@@ -63,3 +63,22 @@ def test_an_outage_repeats_no_finished_job_and_counts_no_failure(
         ("failed", 1, 1, 0),
         ("done", 2, 0, 0),
     ]
+
+
+@pytest.mark.parametrize("project", ["app"], indirect=True)
+def test_a_stop_interrupts_a_function_that_waits_for_its_own_release(
+    project: Project, coterie_fresh_cluster: ProcessCluster
+) -> None:
+    """Otherwise, the worker would exit only at the end of the lease."""
+    cluster = coterie_fresh_cluster
+    project.put("postpones_itself", ttr="1h")
+    worker = project.start("--grace", "1s")
+    project.pids("started", 1)
+    for node in cluster.nodes:
+        cluster.kill(node)
+    project.open_gate()
+    project.pids("finished", 1)
+    worker.terminate()
+    project.check_exit(worker)
+    assert "so they may run again: 1\n" in project.log
+    assert "was killed" not in project.log

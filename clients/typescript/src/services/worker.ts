@@ -4,7 +4,7 @@ import { type Held, Hold, intervalMs, Lease } from "../lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "../operations.js";
 import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
 import { poll } from "../rpc/waits.js";
-import { Scope, settled } from "../signals.js";
+import { onAbort, Scope, settled, sleep } from "../signals.js";
 import { now } from "../time.js";
 import { attemptError, type Attempts, type Outcome } from "./attempts.js";
 import { Deletes } from "./deletes.js";
@@ -121,7 +121,10 @@ export async function work<Body>(
           return cancel.aborted;
         },
       });
+      const ended = new Scope();
+      onAbort(lease.ended, () => void (ended.aborted || renewAfterLoss(reservation, ended, cancel)));
       outcome = await attempts.run(loop, hold, handler, job, { cancel });
+      ended.abort();
       // The release of a cancelled job ignores its delay, and would free its group at once. So let it expire.
       if (outcome.is === "running" && cancel.aborted) return lease.lose("the client is closed");
       if (outcome.is === "done") {
@@ -171,6 +174,28 @@ export async function work<Body>(
       renewal,
       onRenewed: (touched) => touched.cancel_requested && cancel.abort(),
     });
+  }
+
+  /**
+   * Renew a job until its handler has ended, or the cluster refuses. The lease stays lost. A handler may ignore its
+   * signal, and outlast an outage. Its job would then expire, and run again beside it.
+   */
+  async function renewAfterLoss(
+    { job, token, ttr_ms }: Reservation,
+    ended: Scope,
+    cancel: Scope,
+  ): Promise<void> {
+    using signal = new Scope(ended, connection.closed);
+    try {
+      for (;;) {
+        await sleep(intervalMs(ttr_ms), signal);
+        signal.throwIfAborted();
+        const { body } = await connection.persist(operation("touchJob", { job, token }), { signal });
+        if (body.cancel_requested) cancel.abort();
+      }
+    } catch {
+      // The report of the outcome shows whether the job was still reserved.
+    }
   }
 
   /** Return the report of a job that is not done. The tube decides what follows from a failure. */

@@ -104,6 +104,7 @@ class Connection:
         self._closeables: weakref.WeakSet[Closeable] = weakref.WeakSet()
         self._leases: weakref.WeakSet[ClusterLease] = weakref.WeakSet()
         self._comparison: asyncio.Task[None] | None = None
+        self._repeating = asyncio.Lock()
         self._background: set[asyncio.Task[Any]] = set()
         self._until_closed: set[asyncio.Task[None]] = set()
         self._own_transport: Transport | None = None
@@ -238,36 +239,40 @@ class Connection:
         request: Request,
         replacements: int,
         *,
-        left_ms: Callable[[], int] | None = None,
         on_error: Callable[[CoterieError], object] | None = None,
     ) -> Response:
-        """Repeat a request with the same key until the cluster responds. It must do no harm if it takes effect twice.
+        """Repeat a request with the same key until the cluster responds, or the client is closed.
+
+        It must do no harm if it takes effect twice.
 
         Args:
             replacements: the value of that property when the cluster gave out the token in the request.
                 A restored cluster can have the same token, and does not get the request.
-            left_ms: returns the time that is left for repeats. By default, they end only with the client.
             on_error: called with each error after which the request is repeated.
         """
         slots = self.slots
         request = slots.take(request, PERSIST_OUTCOME_MS)
         try:
-            while True:
-                if replacements != self.replacements:
-                    raise WrongCluster("the cluster was replaced; its sessions and grants are lost")
+            while replacements == self.replacements:
                 try:
-                    return await self.call(request, timeout_ms=left_ms and max(1_000, left_ms()))
+                    return await self.call(request)
                 except CoterieError as error:
-                    # A caller that waits with a time limit also keeps the limit of attempts in its policy.
-                    is_outage = error.retryable if left_ms is None else self.needs_more_time(error)
-                    is_over = left_ms is not None and left_ms() <= 0
-                    if is_over or not (is_outage or self.awaits_token(error)):
+                    if not (error.retryable or self.awaits_token(error)):
                         raise
                     if on_error is not None:
                         on_error(error)
-                await asyncio.sleep(TOKEN_PAUSE_MS / 1_000)
+                await self._until_turn()
         finally:
             slots.free(request)
+        raise WrongCluster("the cluster was replaced; its sessions and grants are lost")
+
+    async def _until_turn(self) -> None:
+        """Pause before a repeat. In an outage, hundreds of requests can wait, so they take turns until one is served."""
+        served = self._endpoints.served
+        await asyncio.sleep(TOKEN_PAUSE_MS / 1_000)
+        async with self._repeating:
+            if served == self._endpoints.served and not self._is_closed:
+                await asyncio.sleep(TOKEN_PAUSE_MS / 1_000)
 
     @property
     def slots(self) -> Slots:
@@ -599,7 +604,7 @@ class Connection:
             )
             self._own_transport, self._background, self._closing = None, set(), None
             self._leases, self._comparison = weakref.WeakSet(), None
-            self._until_closed = set()
+            self._until_closed, self._repeating = set(), asyncio.Lock()
             self._closeables = weakref.WeakSet()
             # Otherwise, all children would use the same node.
             self._endpoints.reorder(shuffled(self._endpoints))

@@ -2330,7 +2330,7 @@ class Job(JobMixin, SyncAttempt):
 
     @property
     def cancel_requested(self) -> bool:
-        """Whether a renewal has shown that a client has cancelled the job. It then gets no further attempt."""
+        """Whether a renewal has shown that a client has cancelled the job."""
         return self._inner.cancel_requested
 
     @property

@@ -86,7 +86,10 @@ class Service:
             supervisor.start_intake(intake())
             if self._is_stopped:
                 supervisor.drain()
-            await supervisor.join()
+            try:
+                await supervisor.join()
+            finally:
+                self._log_unfinished()
             if supervisor.failure is not None:
                 raise supervisor.failure
 
@@ -101,6 +104,9 @@ class Service:
         self._last_supervisor, _ACTIVE[supervisor] = supervisor, self
         supervisor.on_end = partial(_ACTIVE.pop, supervisor)
         return supervisor
+
+    def _log_unfinished(self) -> None:
+        """Log the work that `run` has stopped waiting for."""
 
     def _log_outage(self, error: CoterieError) -> None:
         """Log that the cluster cannot be reached or refuses requests, once per outage."""

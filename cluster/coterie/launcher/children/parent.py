@@ -57,6 +57,8 @@ from coterie.version import __version__
 KILL_AFTER_MS = 3_000
 # When an interrupted child is asked for its stacks. Not earlier, because that can crash one with busy threads.
 DUMP_AFTER_MS = 2_500
+# How long an interrupted child still waits for its request to the cluster, as for `job.release()` in an outage.
+REQUEST_GRACE_S = 1.0
 # After this time, the log reports a child that is not ready yet.
 SLOW_START_S = 60.0
 # Far more than a result or a traceback needs as JSON.
@@ -198,6 +200,8 @@ class _Child:
     _has_started = False
     _outcome: Outcome | None = None
     _deferred_end: End | None = None
+    # The time limit of the question that is being answered.
+    _answering: asyncio.Timeout | None = None
 
     def __init__(self, worker: AsyncWorker, folder: Path):
         self._worker = worker
@@ -223,7 +227,10 @@ class _Child:
     def stop(self) -> None:
         """Interrupt it, and let the guard kill its processes unless they end in time."""
         if not self._is_stopped and self._job is not None:
-            asyncio.get_running_loop().call_later(DUMP_AFTER_MS / 1_000, self._ask_for_stacks)
+            loop = asyncio.get_running_loop()
+            loop.call_later(DUMP_AFTER_MS / 1_000, self._ask_for_stacks)
+            if self._answering is not None:
+                self._answering.reschedule(loop.time() + REQUEST_GRACE_S)
         self._is_stopped = True
         self._guarded.update_deadlines()
 
@@ -401,9 +408,12 @@ class _Child:
             if message.is_signalled:
                 self._note_signal(job)
             try:
-                answer = Answer(number=message.number, value=await self._answer(job, message))
+                async with asyncio.timeout(None) as self._answering:
+                    answer = Answer(number=message.number, value=await self._answer(job, message))
             except Exception as error:  # noqa: BLE001 - the function gets it
                 answer = Answer(number=message.number, error=Raised.of(error))
+            finally:
+                self._answering = None
             self._send(answer)
 
     async def _answer(self, job: AsyncJob, question: Question) -> Any:
