@@ -52,7 +52,7 @@
     - {start: all}
     # The function ignores its interruption for longer than the TTR.
     - {no_event: started, for_ms: 12000}
-    - {do: check, token: $first.token, expect: lost}
+    - {do: check, token: $second.token, expect: lost}
     - {cluster: GET /v1/jobs/$first.job, expect: {state: reserved, timeouts: 0}}
     - {do: finish, token: $first.token}
     - {poll: GET /v1/jobs/$first.job, expect: {state: done, attempts: 1, failures: 0}}
