@@ -32,9 +32,8 @@ from coterie.api.schema.operations import (
     PREFIX,
     Body,
     Nothing,
-    Query,
-    parse_switch,
     read,
+    switch,
     write,
 )
 from coterie.api.schema.settings import ALL, KEEP, Named, Settings
@@ -296,25 +295,16 @@ class UsageView(msgspec.Struct, frozen=True):
 
 
 SHARES_SHOWN_MAX: Final = 20
-_ALL: Final = Query(
+_ALL: Final = switch(
     "all",
-    parse_switch,
-    False,
-    {"type": "boolean", "default": False},
     f'the {SHARES_SHOWN_MAX} largest users of each quota instead of your own shares; needs "read cluster"',
 )
-REVOKE_SESSIONS = Query(
+REVOKE_SESSIONS = switch(
     "revoke_sessions",
-    parse_switch,
-    False,
-    {"type": "boolean", "default": False},
     "true: also revoke all sessions of its principal, including those of its other tokens",
 )
-PAUSE_SCHEDULES = Query(
+PAUSE_SCHEDULES = switch(
     "pause_schedules",
-    parse_switch,
-    False,
-    {"type": "boolean", "default": False},
     "true: also pause all schedules of its principal; the response comes when all are paused",
 )
 

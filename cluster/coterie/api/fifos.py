@@ -45,9 +45,8 @@ from coterie.api.schema.operations import (
     PREFIX,
     Body,
     Nothing,
-    Query,
-    parse_switch,
     read,
+    switch,
     write,
 )
 
@@ -514,13 +513,7 @@ class Take(Body, frozen=True):
     note: Note | None = None
 
 
-FORCE: Final = Query(
-    "force",
-    parse_switch,
-    False,
-    {"type": "boolean", "default": False},
-    "true: also if it has tickets",
-)
+FORCE: Final = switch("force", "true: also if it has tickets")
 FORCE_LEAVE: Final = FORCE._replace(
     meaning="true: remove the ticket of another client by its id. That client may still be working"
 )

@@ -55,9 +55,9 @@ from coterie.api.schema.operations import (
     Body,
     Nothing,
     Query,
-    parse_switch,
     parse_text,
     read,
+    switch,
     write,
 )
 from coterie.api.schema.settings import ALL, KEEP, Named, Settings
@@ -1213,13 +1213,7 @@ _STATE: Final = Query(
     "state of the job",
 )
 _TUBE: Final = Query("tube", _parse_key, None, NAME_SCHEMA, "tube that the job must belong to")
-_RUNNING: Final = Query(
-    "running",
-    parse_switch,
-    False,
-    {"type": "boolean", "default": False},
-    "if the job is reserved, ask its worker to stop",
-)
+_RUNNING: Final = switch("running", "if the job is reserved, ask its worker to stop")
 KEY: Final = Query("key", _parse_key, None, NAME_SCHEMA, "key of the job")
 SELECTOR: Final = (
     _list_query(

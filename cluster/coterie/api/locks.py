@@ -53,9 +53,9 @@ from coterie.api.schema.operations import (
     CheckToken,
     Query,
     TokenChecked,
-    parse_switch,
     read,
     revoke,
+    switch,
     write,
 )
 
@@ -468,12 +468,8 @@ ORDER: Final = Query(
     {"type": "string", "enum": ["name", "queue"], "default": "name"},
     "by name, or longest queue first",
 )
-EXPLAIN: Final = Query(
-    "explain",
-    parse_switch,
-    False,
-    {"type": "boolean", "default": False},
-    f"add `advice` to the first {EXPLAINED_MAX} waiters, if you may read sessions",
+EXPLAIN: Final = switch(
+    "explain", f"add `advice` to the first {EXPLAINED_MAX} waiters, if you may read sessions"
 )
 _POSITION: Final = AFTER._replace(
     parse=_parse_position, schema={**AFTER.schema, "maxLength": limits.NAME_BYTES_MAX + 6}

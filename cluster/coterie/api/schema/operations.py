@@ -264,6 +264,11 @@ def parse_switch(text: str) -> bool:
     raise ValueError(f'"{text[:40]}" is unknown; use true or false')
 
 
+def switch(name: str, meaning: str) -> Query:
+    """Return a query parameter that is `true` or `false`, and false by default."""
+    return Query(name, parse_switch, False, {"type": "boolean", "default": False}, meaning)
+
+
 def parse_text(text: str) -> str:
     """Return a text that may be a part of a name.
 
