@@ -63,7 +63,7 @@ def seconds(command: Command, name: str, default: int | None = None) -> float | 
 
 
 def emit_lost(id: int, token: int, held: Any) -> None:
-    """Report that the library has told a function to stop."""
+    """Report that the library has interrupted a function."""
     # After a read of `held.cancel_requested`, a function that returns would not succeed.
     members = {"cancel_requested": held.lease.cancel_requested} if hasattr(held, "tube") else {}
     emit(id, event="lost", token=token, **members)

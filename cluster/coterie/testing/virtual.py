@@ -197,7 +197,9 @@ class VirtualCluster(Closing):
 
         Connected clients keep their sessions. A disconnected client is notified when its own clock
         shows that its session is at risk or lost; a paused client is not notified. A client needs a
-        running event loop to keep its session. A worker learns of the cancel of its job only when 5 s pass. This is a normal function, also in coroutines.
+        running event loop to keep its session. This is a normal function, also in coroutines.
+
+        After a cancel with `running`, advance the time by 5 s. The worker learns of it only with its next renewal.
 
         Args:
             length: a duration such as "30s", 30 (seconds), or a timedelta.
