@@ -39,7 +39,9 @@ def shop(tmp_path_factory: pytest.TempPathFactory) -> ModuleType:
             for name in ("default", "other", "legacy")
         },
         INSTALLED_APPS=["coterie.django"],
-        TASKS={"default": {"BACKEND": "coterie.django.CoterieBackend"}},
+        TASKS={
+            "default": {"BACKEND": "coterie.django.CoterieBackend", "OPTIONS": {"PREFIX": "shop/"}}
+        },
     )
     django.setup()
     for name in ("default", "other"):

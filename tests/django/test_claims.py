@@ -17,6 +17,7 @@ SETTINGS = """
 SECRET_KEY = "secret"
 INSTALLED_APPS = ["coterie.django", "shop"]
 OPTIONS = {"GROUP_ARGUMENT": "customer", "KEEP": 0, "PER_QUEUE": {"default": {"GROUP_LIMIT": 1}}}
+OPTIONS["PREFIX"] = "shop/"
 TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend", "OPTIONS": OPTIONS}}
 DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "USER": "postgres", "NAME": "postgres"}}
 """
@@ -66,7 +67,7 @@ def test_each_task_runs_once_and_in_the_order_of_its_group(
         (tmp_path / f"shop/{name}.py").write_text(text)
     project = Project(tmp_path, "shop.settings", coterie_fresh_cluster.urls)
     project.manage("migrate")
-    tube = coterie_fresh_cluster.client().tube("default")
+    tube = coterie_fresh_cluster.client().tube("shop/default")
     with (
         psycopg.connect(host=postgres, user="postgres", autocommit=True) as database,
         project.worker(),

@@ -99,6 +99,19 @@ def test_a_mistake_is_found_without_a_cluster(
         apply()
 
 
+def test_the_prefix_is_required(shop: Any, make: Any) -> None:
+    del make().options["PREFIX"]
+    (error,) = checks.run_checks()
+    assert (error.id, error.msg) == ("coterie.E001", "PREFIX is missing")
+    with pytest.raises(ImproperlyConfigured, match=r'PREFIX is missing.*"shop/".*""'):
+        shop.add.enqueue(1)
+    with pytest.raises(CommandError, match="PREFIX is missing"):
+        apply()
+    make(PREFIX="")
+    assert checks.run_checks() == []
+    assert shop.add.enqueue(1).id.startswith("default:")
+
+
 @pytest.mark.parametrize("option", ["TLS", "TOKEN"])
 def test_a_missing_secret_is_a_warning(make: Any, option: str) -> None:
     make(ENDPOINTS="nowhere.invalid:1", **{option: Path("missing")})

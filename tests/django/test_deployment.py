@@ -24,6 +24,7 @@ SECRET_KEY = "secret"
 INSTALLED_APPS = ["coterie.django", "shop"]
 DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "../shop.db"}}
 OPTIONS = {
+    "PREFIX": "",
     "GROUP_ARGUMENT": "customer",
     "PER_QUEUE": {"default": {"GROUP_LIMIT": 1}},
     "SCHEDULES": {"report": {"TASK": "shop.tasks.report", "EVERY": "1s"}},

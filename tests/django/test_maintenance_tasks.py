@@ -16,7 +16,7 @@ from tests.django.working import until
 ROOT = Path(__file__).parents[2]
 SETTINGS = """
 INSTALLED_APPS += ["maintenance_tasks", "coterie.django", "blog"]
-TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend"}}
+TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend", "OPTIONS": {"PREFIX": "mysite/"}}}
 # Each job enqueues the next one after a batch.
 MAINTENANCE_TASKS = {"MAX_RUNTIME": 0}
 """
@@ -60,7 +60,7 @@ def python(tmp_path: Path) -> Path:
 
 
 @pytest.mark.coterie_nodes(1)
-def test_a_backfill_runs_without_any_option(
+def test_a_backfill_runs_with_only_a_prefix(
     python: Path, coterie_fresh_cluster: ProcessCluster, tmp_path: Path
 ) -> None:
     subprocess.run([python, "-m", "django", "startproject", "mysite", tmp_path], check=True)

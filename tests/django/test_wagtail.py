@@ -22,7 +22,7 @@ PAGES = 10
 SETTINGS = """
 from cms.settings.dev import *
 INSTALLED_APPS += ["django.contrib.postgres", "coterie.django"]
-TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend"}}
+TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend", "OPTIONS": {"PREFIX": "cms/"}}}
 DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "USER": "postgres"}}
 """
 ATOMIC = 'DATABASES["default"]["ATOMIC_REQUESTS"] = True\n'
@@ -48,7 +48,7 @@ class Site(Project):
     def __init__(self, folder: Path, settings: str, cluster: ProcessCluster, database: Any) -> None:
         super().__init__(folder, settings, cluster.urls)
         self.database = database
-        self.tube = cluster.client().tube("default")
+        self.tube = cluster.client().tube("cms/default")
 
     def publish(self, word: str, during_request: Callable[[int], object] = lambda _: None) -> None:
         """Give each page a title with this word, and wait for the tasks."""
@@ -137,7 +137,7 @@ def test_the_search_finds_every_page_after_an_outage_and_a_crash(
 
 
 @pytest.mark.parametrize(
-    "settings", [ATOMIC + 'TASKS["default"]["OPTIONS"] = {"ENQUEUE_ON_COMMIT": False}'], ids=["off"]
+    "settings", [ATOMIC + 'TASKS["default"]["OPTIONS"]["ENQUEUE_ON_COMMIT"] = False'], ids=["off"]
 )
 def test_tasks_that_run_before_the_commit_break_the_search(site: Site) -> None:
     site.publish("Apple", site.wait_for_tasks)

@@ -31,6 +31,10 @@ S = TypeVar("S", bound="Section")
 TUBE_HINT = (
     f'use 1 to {NAME_BYTES_MAX} bytes for PREFIX and queue together, printable and without "~"'
 )
+_PREFIX_HINT = (
+    'in a new project, set it to a name such as "shop/" that no other project or environment uses; '
+    'if the project has already used the cluster without it, set it to "" to keep its tasks and schedules'
+)
 
 
 class InvalidOption(ImproperlyConfigured):
@@ -168,12 +172,15 @@ class Config:
         queues: its QUEUES; if there are none, any queue is allowed.
 
     Raises:
-        InvalidOption: an option is unknown, or has an invalid value.
+        InvalidOption: PREFIX is missing, or an option is unknown or has an invalid value.
     """
 
     def __init__(self, alias: str, queues: set[str], options: Mapping[str, Any]) -> None:
         self.alias, self.queues, self._given = alias, queues, options
         self.options = self._parse(options, Options)
+        # With the same default, two projects would take each other's tasks, and delete each other's schedules.
+        if "PREFIX" not in options:
+            raise InvalidOption(self.where(), "PREFIX is missing", _PREFIX_HINT)
         self.per_queue = self._parse_all(self.options.per_queue, QueueOptions, "PER_QUEUE")
         self.per_task = self._parse_all(self.options.per_task, TaskOptions, "PER_TASK")
         self.schedules = self._parse_all(self.options.schedules, ScheduleOptions, "SCHEDULES")

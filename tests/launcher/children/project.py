@@ -48,6 +48,7 @@ import os
 SECRET_KEY = "secret"
 INSTALLED_APPS = ["coterie.django"]
 OPTIONS = {
+    "PREFIX": "",
     "MODULES": ["shop"],
     "ENQUEUE_ON_COMMIT": False,
     "RETRIES": int(os.environ.get("RETRIES", 0)),

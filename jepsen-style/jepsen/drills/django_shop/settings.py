@@ -6,7 +6,7 @@ SECRET_KEY = "drill"
 ALLOWED_HOSTS = ["*"]
 ROOT_URLCONF = "jepsen.drills.django_shop.urls"
 INSTALLED_APPS = ["coterie.django", "jepsen.drills.django_shop"]
-TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend"}}
+TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend", "OPTIONS": {"PREFIX": "shop/"}}}
 DATABASES = {
     "default": {
         "ENGINE": "django.db.backends.sqlite3",
