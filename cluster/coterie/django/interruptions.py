@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import copy_context
 from inspect import iscoroutinefunction
 from typing import Any, TypeVar
 
@@ -58,9 +59,13 @@ async def _call_async(
             loop.call_soon_threadsafe(running.cancel)
 
     async with ThreadSensitiveContext():
-        running = asyncio.create_task(await_function(hold, function))
+        context = copy_context()
+        running = asyncio.create_task(await_function(hold, function), context=context)
         hold.on_interrupt.append(cancel)
         try:
             return on_return(await running)
+        except BaseException:
+            hold.error_context = context
+            raise
         finally:
             await sync_to_async(connections.close_all)()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
-from contextvars import copy_context
 from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
@@ -28,7 +27,12 @@ from coterie.client.workers.attempts import use_time_limits
 from coterie.client.workers.calls import GiveUp
 from coterie.client.workers.offloading import current_call
 from coterie.client.workers.service import GRACE, has_functions
-from coterie.client.workers.worker import before_run, limit_work, name_limited_threads
+from coterie.client.workers.worker import (
+    before_run,
+    limit_work,
+    name_limited_threads,
+    use_empty_contexts,
+)
 from coterie.django import results
 from coterie.django.calls import bind, call_in
 from coterie.django.compat import Status, base, normalize_json, signals, tasks
@@ -79,6 +83,7 @@ class TaskWorker:
         )
         inner = inner_of(self.job_worker)
         before_run(inner, partial(LOG.info, "found %d tasks", len(found)))
+        use_empty_contexts(inner)
         use_time_limits(inner, self._limit_ms_of)
         limited = [
             path
@@ -183,7 +188,7 @@ class TaskWorker:
             returned = call_task(hold, function, partial(_save, result))
         except BaseException as error:
             if job.failures >= options.retries or job.failures + 1 == job.max_failures:
-                report = partial(copy_context().run, self._report_failure, job, result, error)
+                report = partial(self._report_failure, job, result, error)
                 current_call().give_up = GiveUp(error, report)
             raise
         if isinstance(returned, Exception):

@@ -15,6 +15,7 @@ import subprocess
 import threading
 import time
 from concurrent import futures
+from contextvars import ContextVar
 from decimal import Decimal
 from functools import partial, wraps
 from pathlib import Path
@@ -303,6 +304,36 @@ async def returns_just_in_time_async():
 @job
 def reads_its_input():
     return os.read(0, 1).decode()
+
+
+# A service for errors, such as Sentry.
+
+SCOPE = ContextVar("scope", default=None)
+
+
+def set_user(user):
+    if SCOPE.get() is None:
+        SCOPE.set({})
+    SCOPE.get()["user"] = user
+
+
+class Reporter(logging.StreamHandler):
+    def emit(self, record):
+        if record.exc_info:
+            note(f"error of {(SCOPE.get() or {}).get('user')}")
+
+
+@job
+def serves(user=None, fails=False):
+    if user:
+        set_user(user)
+    if fails:
+        raise KeyError("bolts")
+
+
+@job
+async def serves_async(user=None, fails=False):
+    serves(user, fails)
 
 
 # For the random signals.

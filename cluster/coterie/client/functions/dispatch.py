@@ -24,7 +24,12 @@ from coterie.client.sync.mixins import handle_for, inner_of
 from coterie.client.workers.attempts import use_time_limits
 from coterie.client.workers.calls import Handler
 from coterie.client.workers.interruptions import await_function, call_function
-from coterie.client.workers.worker import before_run, name_limited_threads, use_handlers
+from coterie.client.workers.worker import (
+    before_run,
+    name_limited_threads,
+    use_empty_contexts,
+    use_handlers,
+)
 
 # A backlog of unknown jobs must not flood the log. So within this time, it has each name once, and only some names.
 REPORT_EVERY_MS = 60_000
@@ -57,6 +62,7 @@ def worker_for(
     text = "%s: taking jobs from %s for: %s"
     before_run(inner, partial(LOG.info, text, app, ", ".join(tubes or known), ", ".join(names)))
     use_handlers(inner, dispatcher.handler_of)
+    use_empty_contexts(inner)
     use_time_limits(inner, dispatcher.limit_ms_of)
     limited = [each for each in definitions.values() if each.limit_ms is not None]
     name_limited_threads(

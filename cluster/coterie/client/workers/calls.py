@@ -12,13 +12,13 @@ import inspect
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 from weakref import ref
 
 from coterie.client.leases.held import Held, hold_of
-from coterie.client.leases.holds import Interruption, Reason
+from coterie.client.leases.holds import Hold, Interruption, Reason
 from coterie.client.leases.renewer import CALLER
 from coterie.client.rpc.running_attempt import wake
 from coterie.client.workers.offloading import CALL, follow_threads
@@ -82,12 +82,17 @@ def error_of_attempt(
     return wrapped
 
 
+def error_context_of(hold: Hold) -> Context:
+    """Return a context in which to log the error of a function. Sentry, for example, reads the job's user from it."""
+    return copy_context() if hold.error_context is None else hold.error_context.copy()
+
+
 class GiveUp(NamedTuple):
     """The wish of a handler that its job is given up if its error counts as a failure.
 
     Attributes:
         error: the error that the cluster stores.
-        report: called before the job is given up.
+        report: logs the error. It is called in the error's context, before the job is given up.
     """
 
     error: BaseException
@@ -248,6 +253,8 @@ class FunctionCall:
             check_result(self._handler, self.result)
         except TypeError as error:
             self._error = error
+        if self._error is not None and self.hold.error_context is None:
+            self.hold.error_context = self._context
         # The handler reads the clock, so it may have noticed a loss before the timer.
         self.check_loss()
         self.hold.renewer.unlisten(self)

@@ -14,7 +14,7 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
-from contextvars import Context, copy_context
+from contextvars import Context
 from itertools import count
 from types import FrameType
 from typing import Any
@@ -25,7 +25,13 @@ import msgspec
 from coterie.client.leases.holds import lock_lost
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import failure_of, result_of, traceback_of
-from coterie.client.workers.calls import GiveUp, Handler, check_result, error_of_attempt
+from coterie.client.workers.calls import (
+    GiveUp,
+    Handler,
+    check_result,
+    error_context_of,
+    error_of_attempt,
+)
 from coterie.client.workers.interruptions import interrupt_function
 from coterie.client.workers.offloading import CALL
 from coterie.client.workers.signals import on_signals, remove_handlers
@@ -78,7 +84,7 @@ class Child:
             self._reset_signals()
             self._send(f"{__version__}\n".encode())
             while not self._is_ending and (line := self._next_job()):
-                Context().run(self._run, msgspec.json.decode(line, type=Work))
+                self._run(msgspec.json.decode(line, type=Work))
 
     @property
     def _is_ending(self) -> bool:
@@ -114,11 +120,11 @@ class Child:
         outcome.is_last = self._is_ending
         self._send(outcome.encoded())
 
-    def _await_job(self, awaitable: Awaitable[object]) -> object:
+    def _await_job(self, awaitable: Awaitable[object], context: Context) -> object:
         loop = self._runner.get_loop()
         before = asyncio.all_tasks(loop)
         try:
-            return self._await(awaitable)
+            return self._await(awaitable, context)
         except BaseException:
             # If one part of a `gather` raises, the others would continue beside the retry. Some new tasks may
             # belong to a shared connection, which a cancellation would break, so the whole process ends.
@@ -129,19 +135,19 @@ class Child:
             )
             raise
 
-    def _await(self, awaitable: Awaitable[object]) -> object:
+    def _await(self, awaitable: Awaitable[object], context: Context) -> object:
         async def result() -> object:
             return await awaitable
 
         self._has_loop = True
-        return self._runner.run(result(), context=copy_context())
+        return self._runner.run(result(), context=context)
 
     # The socket.
 
     def _next_job(self) -> bytes:
         if self._has_loop:
             # A coroutine may have left tasks that keep its connections and sessions alive.
-            self._await(until_readable(self._socket))
+            self._await(until_readable(self._socket), Context())
         return self._receive()
 
     def _ask(self, hold: ChildHold, question: Question) -> Any:
@@ -185,24 +191,23 @@ class _Call:
         self._job, self._hold, self._send = job, hold, send
         self._pid, self._subprocess_usage = os.getpid(), _subprocess_usage()
 
-    def run(self, worker: AsyncWorker, wait: Callable[[Awaitable[object]], object]) -> Outcome:
+    def run(
+        self, worker: AsyncWorker, wait: Callable[[Awaitable[object], Context], object]
+    ) -> Outcome:
         """Call the handler, and log its error here, where Sentry has its frames and its context."""
-        CALL.set(ref(self))
-        handler = handler_for(worker, self._job)
+        context = Context()
+        context.run(CALL.set, ref(self))
+        handler = context.run(handler_for, worker, self._job)
         try:
-            result = handler(self._job)
+            result = context.run(handler, self._job)
             if inspect.isawaitable(result):
-                result = wait(result)
+                result = wait(result, context)
             check_result(handler, result)
         except BaseException as error:  # noqa: BLE001 - it is the outcome
             self._exit_if_forked(error)
-            if self._saved is None:
-                return self._after_error(handler, error)
-            # For example, a receiver of Django's signal has called `sys.exit`.
-            LOG.error(
-                "%s is done, but the code after its function has failed", self._job, exc_info=error
-            )
-            return self._saved
+            if self._hold.error_context is None:
+                self._hold.error_context = context
+            return error_context_of(self._hold).run(self._after_error, handler, error)
         self._exit_if_forked(None)
         if self._hold.has_warned:
             return Outcome()
@@ -239,7 +244,14 @@ class _Call:
             return None
 
     def _after_error(self, handler: Handler[Any], raised: BaseException) -> Outcome:
-        job, interruption = self._job, self._hold.interruption
+        job = self._job
+        if self._saved is not None:
+            # For example, a receiver of Django's signal has called `sys.exit`.
+            LOG.error(
+                "%s is done, but the code after its function has failed", job, exc_info=raised
+            )
+            return self._saved
+        interruption = self._hold.interruption
         if interruption is not None and interruption.reason != "limit":
             # The clean-up may raise its own error, such as a rollback during an outage. That is not the job's fault.
             if isinstance(raised, Exception) and not isinstance(raised, LockLost):
