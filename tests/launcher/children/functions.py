@@ -377,6 +377,17 @@ def current_job():
     return app.current_job()
 
 
+def around(job):
+    note("entered")
+    try:
+        yield
+    except BaseException as error:  # noqa: BLE001 - a hook that tries to suppress everything
+        note(f"rolled back after {type(error).__name__}")
+    else:
+        wait_for(os.environ["AROUND"])
+        note("committed")
+
+
 def plain_decorator(function):
     return wraps(function)(lambda: function())
 

@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, Self
 
+import pytest
+
 from coterie import Client
 from coterie.client.rpc.responses import JobView
 from coterie.launcher import guard
@@ -20,6 +22,8 @@ from tests.django.working import until
 from tests.polling import DEADLINE_S
 
 KINDS = ("app", "django")
+only_app = pytest.mark.parametrize("project", ["app"], indirect=True)
+only_django = pytest.mark.parametrize("project", ["django"], indirect=True)
 
 # The parent and each child import this.
 START = """
@@ -36,6 +40,8 @@ import coterie
 app = coterie.App("default")
 for each in functions.JOBS:
     app.job(max_run_time=None if each is functions.healthy else LIMIT)(each)
+if os.environ.get("AROUND"):
+    app.around(functions.around)
 """
 TASKS = f"""{START}
 from coterie.django.compat import signals, tasks

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.launcher.children.project import Project
+from tests.launcher.children.project import Project, only_app
 
 REPORTER = """
 import functions, logging
@@ -40,3 +40,33 @@ def test_an_error_names_the_user_of_its_job(
     project.burst(*options, RETRIES=retries)
     errors = sorted(event for event, _ in project.events() if event.startswith("error"))
     assert errors == [f"error of {each}" for each in (None, None, "ann serves", "ann serves_async")]
+
+
+@only_app
+@pytest.mark.parametrize("function", ["healthy", "serves_async", "is_decorated"])
+def test_the_hook_runs_in_the_child(project: Project, function: str) -> None:
+    job = project.put(function)
+    project.open_gate()
+    project.burst(AROUND="gate")
+    assert project.tube.job(job).state == "done"
+    assert project.pids("entered") == project.pids("committed", 1)
+
+
+@only_app
+@pytest.mark.parametrize("function", ["serves", "serves_async"])
+def test_a_hook_that_hangs_reaches_the_time_limit(project: Project, function: str) -> None:
+    job = project.put(function)
+    project.burst(AROUND="gate", LIMIT="200ms")
+    assert project.tube.job(job).last_error.type == "TimeoutError"
+
+
+@only_app
+@pytest.mark.parametrize("function", ["gated", "swallows", "swallows_async"])
+def test_the_hook_rolls_an_interrupted_function_back(project: Project, function: str) -> None:
+    job, worker = project.put(function), project.start("--grace", "0s", AROUND="events")
+    project.pids("started", 1)
+    worker.terminate()
+    project.check_exit(worker)
+    assert project.events()[-1][0].startswith("rolled back")
+    view = project.tube.job(job)
+    assert (view.state, view.failures) == ("ready", 0)

@@ -7,14 +7,9 @@ import select
 import signal
 from decimal import Decimal
 
-import pytest
-
 from coterie.testing import VirtualCluster
 from tests.django.working import until
-from tests.launcher.children.project import Project
-
-only_app = pytest.mark.parametrize("project", ["app"], indirect=True)
-only_django = pytest.mark.parametrize("project", ["django"], indirect=True)
+from tests.launcher.children.project import Project, only_app, only_django
 
 
 def test_functions_that_log_reach_their_limit_and_the_worker_continues(project: Project) -> None:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Coroutine, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from functools import partial, update_wrapper
 from pathlib import Path
@@ -27,6 +27,7 @@ from coterie.api.schema.durations import Length
 from coterie.client.functions.declarations import Declarations
 from coterie.client.functions.definitions import Definition, JobOptions, Timing, checked_name
 from coterie.client.functions.dispatch import CURRENT_JOB, worker_for
+from coterie.client.functions.hooks import Hook, checked_hook
 from coterie.client.jobs import AsyncTube
 from coterie.client.objects import Moment
 from coterie.client.rpc.responses import JobPut
@@ -36,6 +37,7 @@ from coterie.client.workers.worker import before_run, limit_work
 
 P = ParamSpec("P")
 R = TypeVar("R")
+H = TypeVar("H", bound=Callable[[Any], Iterator[object] | AbstractContextManager[object]])
 
 
 class _Cluster:
@@ -100,6 +102,7 @@ class App:
         self.name = checked_name("name", name)
         self._own_cluster = _Cluster(partial(Client, endpoints, tls=tls, token=token))
         self._definitions: dict[str, Definition] = {}
+        self._hook: Hook | None = None
 
     def __repr__(self) -> str:
         return f"<App {self.name!r}>"
@@ -203,6 +206,48 @@ class App:
 
         return define if function is None else define(function)
 
+    def around(self, hook: H, /) -> H:
+        """Run code before and after the function of each job. Use it as `@app.around`.
+
+        The hook gets the result of `current_job`. It runs in the process and the context of the function, and within
+        its time limit. It cannot suppress the function's exception, and its own exception fails the attempt.
+        A direct call of a function does not run it.
+
+        Args:
+            hook: a function with one `yield`, as for `contextlib.contextmanager`, or one that returns a context manager.
+                It is not `async`, even for coroutines.
+
+        Raises:
+            ValueError: the app already has a hook.
+            TypeError: the hook is `async`, or does not take one argument.
+
+        Examples:
+            >>> app = App("shop")
+            >>> @app.around
+            ... def announce(job):
+            ...     print("before", job.name)
+            ...     try:
+            ...         yield
+            ...     finally:
+            ...         print("after", job.name)
+            >>> @app.job
+            ... def greet() -> None:
+            ...     print("hello")
+            >>> put = greet.put()
+            >>> app.worker(burst=True).run()
+            before greet
+            hello
+            after greet
+        """
+        if self._hook is not None:
+            first = getattr(self._hook, "__qualname__", self._hook)
+            raise ValueError(
+                f'the app "{self.name}" already has the hook {first}; '
+                "enter all your context managers in that one function"
+            )
+        self._hook = checked_hook(hook)
+        return hook
+
     def current_job(self) -> Any:
         """Return the job that the calling function works on; None outside of a worker.
 
@@ -253,7 +298,7 @@ class App:
         _check_functions(self)
         # Its own client, so that a coroutine in its event loop can still use the blocking `put`.
         client = self._cluster.new_client()
-        worker = worker_for(client, self.name, self._definitions, tubes, concurrency)
+        worker = worker_for(client, self.name, self._definitions, self._hook, tubes, concurrency)
         inner = inner_of(worker)
         before_run(inner, declarations_of(self, client).create_missing)
         limit_work(inner, max_jobs=max_jobs, burst=burst)

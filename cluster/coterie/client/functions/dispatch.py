@@ -11,11 +11,13 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from threading import Lock
+from typing import Any
 
 from coterie.api.schema.durations import ms_of, roughly
 from coterie.client.functions import unknown_jobs
 from coterie.client.functions.arguments import json_of
 from coterie.client.functions.definitions import Definition
+from coterie.client.functions.hooks import Hook, with_hook
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
@@ -42,6 +44,7 @@ def worker_for(
     client: Client,
     app: str,
     definitions: Mapping[str, Definition],
+    hook: Hook | None,
     tubes: Sequence[str],
     concurrency: int,
 ) -> Worker:
@@ -54,7 +57,7 @@ def worker_for(
         LOG.warning(
             'no function of "%s" uses the tube "%s"; it has: %s', app, tube, ", ".join(known)
         )
-    dispatcher = _Dispatcher(client, definitions)
+    dispatcher = _Dispatcher(client, definitions, hook)
     worker = client.worker(
         *(tubes or known), handle=dispatcher.handle_unknown, concurrency=concurrency
     )
@@ -72,8 +75,8 @@ def worker_for(
 
 
 class _Dispatcher:
-    def __init__(self, client: Client, definitions: Mapping[str, Definition]):
-        self._client, self._definitions = client, definitions
+    def __init__(self, client: Client, definitions: Mapping[str, Definition], hook: Hook | None):
+        self._client, self._definitions, self._hook = client, definitions, hook
         self._reporting = Lock()
         self._reported: set[str] = set()
         self._reported_since_ms = 0
@@ -93,12 +96,11 @@ class _Dispatcher:
             return lambda job: self._postpone(handle_for(Job, job, self._client), problem)
 
         async def call_coroutine(job: AsyncJob) -> object:
-            CURRENT_JOB.set(job)
-            return await _awaited_result(job, function)
+            return await _awaited_result(job, self._prepare(job, job, function))
 
         def call_plain(job: AsyncJob) -> object:
-            CURRENT_JOB.set(handle_for(Job, job, self._client))
-            result = call_function(hold_of(job), function)
+            current = handle_for(Job, job, self._client)
+            result = call_function(hold_of(job), self._prepare(job, current, function))
             # For example, a plain decorator has returned the coroutine of the function below it.
             if inspect.isawaitable(result):
                 return _awaited_result(job, lambda: result)
@@ -108,6 +110,15 @@ class _Dispatcher:
         # Some errors name the handler.
         handler.__qualname__ = found.path
         return handler
+
+    def _prepare(
+        self, job: AsyncJob, current: Job | AsyncJob, function: Callable[[], Any]
+    ) -> Callable[[], Any]:
+        """Set the result of `App.current_job`, and return the function with the app's hook around it."""
+        CURRENT_JOB.set(current)
+        if self._hook is None:
+            return function
+        return partial(with_hook, partial(self._hook, current), hold_of(job), function)
 
     def handle_unknown(self, job: Job) -> None:
         """Postpone a job whose function is unknown."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from types import FrameType
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from coterie.client.leases.holds import Hold
 
@@ -29,8 +29,7 @@ def call_function(hold: Hold, function: Callable[[], object]) -> object:
         result = function()
     finally:
         hold.raise_in_function = None
-    if hold.has_warned:
-        _check_not_interrupted(hold)
+    check_not_caught(hold)
     return result
 
 
@@ -55,9 +54,14 @@ async def await_function(hold: Hold, function: Callable[[], Awaitable[object]]) 
         result = await function()
     finally:
         hold.raise_in_function = None
-    if hold.has_warned or task.cancelling():
-        _check_not_interrupted(hold)
+    check_not_caught(hold, task)
     return result
+
+
+def check_not_caught(hold: Hold, task: asyncio.Task[Any] | None = None) -> None:
+    """Raise `LockLost` if a function that has just returned has caught its interruption. A coroutine has a `task`."""
+    if hold.has_warned or (task is not None and task.cancelling()):
+        _check_not_interrupted(hold)
 
 
 def interrupt_function(hold: Hold, frame: FrameType | None) -> None:

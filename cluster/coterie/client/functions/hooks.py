@@ -1,0 +1,68 @@
+"""The hook of `App.around`: one context manager, which a worker enters around each function."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextvars import copy_context
+from typing import Any, TypeAlias
+
+from coterie.client.leases.holds import Hold
+from coterie.client.workers.interruptions import check_not_caught
+
+Hook: TypeAlias = Callable[[Any], AbstractContextManager[object]]
+
+
+def checked_hook(hook: Callable[[Any], Any]) -> Hook:
+    """Return the argument of `App.around` as a function that returns a context manager, or raise `TypeError`."""
+    try:
+        inspect.signature(hook, follow_wrapped=False).bind(None)
+    except TypeError as error:
+        raise TypeError(f"the hook must take one argument, the job: {error}") from None
+    # For example, the function below `asynccontextmanager`.
+    inner = inspect.unwrap(hook)
+    if inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner):
+        raise TypeError(
+            f"the hook {inner.__qualname__} is async; remove async, because a plain hook also works for coroutines"
+        )
+    return contextmanager(hook) if inspect.isgeneratorfunction(hook) else hook
+
+
+def with_hook(hook: Callable[[], object], hold: Hold, function: Callable[[], object]) -> object:
+    """Call a function inside a hook. If it returns a coroutine, return one that leaves the hook at its end."""
+    with ExitStack() as stack:
+        stack.enter_context(_entered(hook, hold))
+        result = function()
+        if inspect.isawaitable(result):
+            return _leave_after(result, stack.pop_all(), hold)
+        # The function may have caught its interruption. The hook must then roll back, and not commit.
+        check_not_caught(hold)
+        return result
+
+
+async def _leave_after(awaitable: Awaitable[object], stack: ExitStack, hold: Hold) -> object:
+    with stack:
+        result = await awaitable
+        check_not_caught(hold, asyncio.current_task())
+        return result
+
+
+@contextmanager
+def _entered(hook: Callable[[], object], hold: Hold) -> Iterator[None]:
+    """Enter a hook, and raise the error of the block even if the hook suppresses it."""
+    if not isinstance(manager := hook(), AbstractContextManager):
+        raise TypeError(
+            f"the hook of @app.around returned {manager!r:.100}; add yield where the job should run"
+        )
+    raised = None
+    with manager:
+        try:
+            yield
+        except BaseException as error:
+            # The hook may end a trace, or a scope of Sentry. The error belongs to them, but is logged later.
+            raised, hold.error_context = error, copy_context()
+            raise
+    if raised is not None:
+        raise raised
