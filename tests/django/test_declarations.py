@@ -52,6 +52,12 @@ def start_worker(backend: Any) -> None:
     [
         ({"RETRYS": 1}, 'unknown option "RETRYS"', '"RETRIES"'),
         ({"RETRIES": -1}, "RETRIES", "tutorial"),
+        ({"RETRY_ON": [OSError]}, "RETRY_ON has no effect", "RETRIES"),
+        ({"PER_QUEUE": {"mail": {"RETRY_ON": OSError}}}, "RETRY_ON has no effect", "RETRIES"),
+        ({"RETRIES": 3, "PER_TASK": {ADD: {"RETRY_ON": OSError, "RETRIES": 0}}}, "no effect", "3"),
+        ({"RETRIES": 3, "RETRY_ON": ["OSError"]}, "RETRY_ON", "builtins.OSError"),
+        ({"RETRIES": 3, "RETRY_ON": "smtplib.Error"}, '"smtplib" does not define', "path"),
+        ({"RETRIES": 3, "RETRY_ON": ["smtplib.SMTP"]}, "smtplib.SMTP", "exceptions"),
         ({"TIME_LIMIT": "soon"}, "TIME_LIMIT", "30s"),
         ({"KEEP": None}, "KEEP", "30s"),
         ({"MODULES": ["no_module"]}, "no_module", "MODULES"),
@@ -97,6 +103,20 @@ def test_a_mistake_is_found_without_a_cluster(
     assert hint in error.hint
     with pytest.raises(CommandError, match=error.id):
         apply()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"RETRY_ON": [OSError, "smtplib.SMTPException"], "PER_TASK": {ADD: {"RETRIES": 1}}},
+        {"RETRY_ON": OSError, "PER_QUEUE": {"mail": {"RETRIES": 1}}},
+        {"RETRIES": 1, "PER_TASK": {ADD: {"RETRY_ON": "builtins.OSError"}}},
+        {"PER_QUEUE": {"default": {"RETRY_ON": OSError}}, "PER_TASK": {ADD: {"RETRIES": 1}}},
+    ],
+)
+def test_retry_on_may_get_its_retries_from_another_entry(make: Any, options: Any) -> None:
+    make(**options)
+    assert checks.run_checks() == []
 
 
 def test_the_prefix_is_required(shop: Any, make: Any) -> None:

@@ -33,6 +33,7 @@ from coterie.django.options import (
     InvalidOption,
     Options,
     ScheduleOptions,
+    TaskOptions,
     is_tube_name,
     suggestion,
 )
@@ -119,6 +120,7 @@ def _check(config: Config) -> Iterator[Any]:
             yield from _check_group(where, task_options.group_argument, [config.tasks[path]])
         else:
             yield _unknown_task(config, where, path)
+    yield from _check_retry_on(config)
     for name, schedule in config.schedules.items():
         yield from _check_schedule(config, name, schedule)
 
@@ -192,6 +194,28 @@ def _check_group(where: str, argument: str | None, candidates: list[Any]) -> Ite
     ):
         hint = suggestion(argument, {one.name for one in parameters}) if parameters else "remove it"
         yield _error(5, where, f'GROUP_ARGUMENT: no task has the argument "{argument}"', hint)
+
+
+def _check_retry_on(config: Config) -> Iterator[Any]:
+    """Yield an error for each RETRY_ON that has no effect. Its RETRIES may be in any entry that applies to the same task."""
+    # The empty path stands for the tasks that have no entry in PER_TASK.
+    pairs = [(queue, "") for queue in config.known_queues] + [
+        (config.tasks[path].queue_name, path) for path in config.per_task if path in config.tasks
+    ]
+    retried = [pair for pair in pairs if config.options_of(*pair).retries]
+    queues, paths = {queue for queue, _ in retried}, {path for _, path in retried}
+    entries: dict[tuple[str, ...], TaskOptions] = {} if retried else {(): config.options}
+    entries |= {
+        ("PER_QUEUE", name): each for name, each in config.per_queue.items() if name not in queues
+    }
+    entries |= {
+        ("PER_TASK", name): each for name, each in config.per_task.items() if name not in paths
+    }
+    for keys, options in entries.items():
+        # An empty list only turns the retries off.
+        if options.retry_on:
+            hint = "set RETRIES to the number of retries after these exceptions, such as 3"
+            yield _error(1, config.where(*keys), "RETRY_ON has no effect without RETRIES", hint)
 
 
 def _check_schedule(config: Config, name: str, schedule: ScheduleOptions) -> Iterator[Any]:

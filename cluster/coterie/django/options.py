@@ -12,6 +12,7 @@ from typing import Annotated, Any, ClassVar, TypeVar
 import msgspec
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
 from msgspec import Meta
 
 from coterie.api.cron import parse_cron
@@ -23,6 +24,7 @@ from coterie.api.schema.durations import ms_of
 from coterie.api.schema.fields import is_printable_name
 from coterie.client.functions import unknown_jobs
 from coterie.client.functions.declarations import schedule_prefix
+from coterie.client.workers.calls import ErrorClasses, checked_error_classes
 from coterie.django.compat import tasks
 from coterie.django.discovery import find_tasks
 
@@ -89,10 +91,31 @@ class TaskOptions(Section, frozen=True):
     keep: Any = "1d"
     ttr: Any = "60s"
     retries: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
+    retry_on: Any = None
     retry_delay: Any = None
     retry_delay_max: Any = None
     time_limit: Any = None
     group_argument: str | None = None
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        self.retried_errors()
+
+    def retried_errors(self) -> ErrorClasses:
+        """Return the classes of RETRY_ON, or raise `ValueError`."""
+        return checked_error_classes("RETRY_ON", _imported(self.retry_on))
+
+
+def _imported(value: object) -> object:
+    """Return the value of RETRY_ON with an object for each dotted path."""
+    if isinstance(value, list | tuple | set | frozenset):
+        return [*map(_imported, value)]
+    try:
+        return import_string(value) if isinstance(value, str) else value
+    except ImportError as error:
+        raise ValueError(
+            f'invalid RETRY_ON: {error}; expected a path such as "smtplib.SMTPException" or "builtins.OSError"'
+        ) from None
 
 
 class QueueOptions(TaskOptions, frozen=True):

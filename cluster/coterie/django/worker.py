@@ -24,7 +24,7 @@ from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job
 from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.attempts import use_time_limits
-from coterie.client.workers.calls import GiveUp
+from coterie.client.workers.calls import GiveUp, is_retried
 from coterie.client.workers.offloading import current_call
 from coterie.client.workers.service import GRACE, has_functions
 from coterie.client.workers.worker import (
@@ -187,7 +187,8 @@ class TaskWorker:
             function = partial(task.func, *context, *result.args, **result.kwargs)
             returned = call_task(hold, function, partial(_save, result))
         except BaseException as error:
-            if job.failures >= options.retries or job.failures + 1 == job.max_failures:
+            is_last = job.failures >= options.retries or job.failures + 1 == job.max_failures
+            if is_last or not is_retried(error, options.retried_errors(), hold):
                 report = partial(self._report_failure, job, result, error)
                 current_call().give_up = GiveUp(error, report)
             raise

@@ -169,6 +169,8 @@ def test_defining_an_app_starts_nothing() -> None:
         ({"max_failures": -1}, "invalid max_failures"),
         ({"priority": "high"}, "invalid priority"),
         ({"retry_delay": "soon"}, "retry_delay"),
+        ({"retry_on": "OSError"}, "invalid retry_on: 'OSError'"),
+        ({"retry_on": (OSError, ValueError())}, "expected classes of exceptions"),
         ({"max_run_time": 0}, "max_run_time"),
         ({"cron": "0 25 * * *"}, "invalid hour"),
         ({"cron": "@daily", "timezone": "Berlin"}, "not a known time zone"),

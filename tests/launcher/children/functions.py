@@ -5,6 +5,7 @@ A function writes its steps into the file `events`, and waits for a file that th
 
 import _thread
 import asyncio
+import builtins
 import ctypes
 import logging
 import os
@@ -99,6 +100,16 @@ def fails():
     note("started")
     print("before the error")
     raise KeyError("bolts")
+
+
+@job
+def raises(kind):
+    raise getattr(builtins, kind)("bolts")
+
+
+@job
+async def raises_async(kind):
+    raises(kind)
 
 
 @job
@@ -426,6 +437,12 @@ def ends_its_job(how):
         note(error.code)
     moved = found.fail(error=KeyError("bolts")) if how == "fail" else found.release(delay="1h")
     note(moved.state)
+
+
+@job
+def releases_and_raises():
+    current_job().release(delay="1h")
+    raise KeyError("bolts")
 
 
 @job

@@ -23,6 +23,7 @@ from tests.polling import DEADLINE_S
 
 KINDS = ("app", "django")
 only_app = pytest.mark.parametrize("project", ["app"], indirect=True)
+each_pool = pytest.mark.parametrize("options", [[], ["--threads"]], ids=["children", "threads"])
 only_django = pytest.mark.parametrize("project", ["django"], indirect=True)
 
 # The parent and each child import this.
@@ -33,13 +34,14 @@ if hasattr(children, "parent"):  # Not on Windows.
     children.parent.KILL_AFTER_MS = int(os.environ["KILL_AFTER_MS"])
 exec(pathlib.Path("at_import.py").read_text())
 import functions
-LIMIT = os.environ.get("LIMIT")
+LIMIT, RETRY_ON = os.environ.get("LIMIT"), os.environ.get("RETRY_ON")
 """
 APP = f"""{START}
-import coterie
+import builtins, coterie
 app = coterie.App("default")
+retry_on = RETRY_ON and getattr(builtins, RETRY_ON)
 for each in functions.JOBS:
-    app.job(max_run_time=None if each is functions.healthy else LIMIT)(each)
+    app.job(max_run_time=None if each is functions.healthy else LIMIT, retry_on=retry_on)(each)
 if os.environ.get("AROUND"):
     app.around(functions.around)
 """
@@ -58,6 +60,7 @@ OPTIONS = {
     "MODULES": ["shop"],
     "ENQUEUE_ON_COMMIT": False,
     "RETRIES": int(os.environ.get("RETRIES", 0)),
+    "RETRY_ON": os.environ.get("RETRY_ON") and ["builtins." + os.environ["RETRY_ON"]],
     "TIME_LIMIT": os.environ.get("LIMIT"),
     "PER_TASK": {"functions.healthy": {"TIME_LIMIT": "1h"}},
 }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.launcher.children.project import Project, only_app
+from tests.launcher.children.project import Project, each_pool, only_app
 
 REPORTER = """
 import functions, logging
@@ -28,7 +28,7 @@ functions.set_user = lambda user: sentry_sdk.set_user({"id": user})
     [(REPORTER, "0"), (REPORTER, "1"), pytest.param(SENTRY, "0", marks=pytest.mark.long)],
     ids=["given up", "retried", "sentry"],
 )
-@pytest.mark.parametrize("options", [[], ["--threads"]], ids=["children", "threads"])
+@each_pool
 def test_an_error_names_the_user_of_its_job(
     project: Project, options: list[str], service: str, retries: str
 ) -> None:

@@ -13,7 +13,7 @@ The job is an ordinary one. Its name is that of the function, and its body is a 
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from copy import copy
 from functools import partial, update_wrapper
@@ -131,6 +131,7 @@ class App:
         max_failures: int | None = None,
         retry_delay: Length | None = None,
         retry_delay_max: Length | None = None,
+        retry_on: type[BaseException] | Sequence[type[BaseException]] | None = None,
         max_run_time: Length | None = None,
         cron: str | None = None,
         timezone: str | None = None,
@@ -151,6 +152,7 @@ class App:
         max_failures: int | None = None,
         retry_delay: Length | None = None,
         retry_delay_max: Length | None = None,
+        retry_on: type[BaseException] | Sequence[type[BaseException]] | None = None,
         max_run_time: Length | None = None,
         cron: str | None = None,
         timezone: str | None = None,
@@ -169,6 +171,8 @@ class App:
             max_failures: failed attempts after which a job is given up; by default, as set for the tube, or 25.
             retry_delay: backoff after the first error; it doubles with each one. By default, as set for the tube, or 1 s.
             retry_delay_max: longest backoff; by default, as set for the tube, or an hour.
+            retry_on: retry only after these exceptions and their subclasses; any other exception gives the job up
+                at once. By default, all are retried. A time limit and the death of a process are always retried.
             max_run_time: an attempt that takes longer is interrupted, and has failed. A coroutine is cancelled. Under
                 `coterie worker`, a plain function gets `SystemExit`, and its process is killed 3 s later. With threads,
                 nothing stops a plain function; if it still runs a minute later, the worker ends.
@@ -194,9 +198,8 @@ class App:
         timing = Timing(cron, timezone, every, overlap, jitter)
 
         def define(function: Callable[P, R]) -> JobFunction[P, R]:
-            new = Definition(
-                function, name, self.name if tube is None else tube, options, timing, max_run_time
-            )
+            own_tube = self.name if tube is None else tube
+            new = Definition(function, name, own_tube, options, timing, max_run_time, retry_on)
             if (old := self._definitions.setdefault(new.name, new)) is not new:
                 raise ValueError(
                     f'two functions have the name "{new.name}": {old.path} and {new.path}; '

@@ -16,6 +16,7 @@ from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of, optional_ms
 from coterie.api.schema.fields import Priority, is_printable_name
 from coterie.client.functions.arguments import Arguments
+from coterie.client.workers.calls import checked_error_classes
 
 
 class JobOptions(msgspec.Struct, frozen=True):
@@ -81,6 +82,7 @@ class Definition:
     Attributes:
         path: the module and the name of the function, for errors.
         limit_ms: the time limit of an attempt, or None.
+        retry_on: the classes of the exceptions after which its job is retried.
         schedule: its schedule with the members of a `ScheduleSummary`, or None.
     """
 
@@ -92,6 +94,7 @@ class Definition:
         options: JobOptions,
         timing: Timing,
         max_run_time: Length | None,
+        retry_on: object,
     ):
         if not callable(function):
             raise TypeError(
@@ -108,6 +111,7 @@ class Definition:
         self.arguments = Arguments(self.name, function)
         self.tube = checked_name("tube", tube)
         self.limit_ms = optional_ms(max_run_time, "max_run_time", least_ms=1)
+        self.retry_on = checked_error_classes("retry_on", retry_on)
         job = {"tube": tube, "name": self.name, "body": {}, **options.as_view()}
         self.schedule = timing.as_view()
         if self.schedule is not None:

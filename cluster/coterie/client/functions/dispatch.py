@@ -6,8 +6,8 @@ A job that does not fit this version waits for a worker of another one; see `unk
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from threading import Lock
@@ -24,8 +24,9 @@ from coterie.client.rpc.connection import LOG
 from coterie.client.sync.client import Client, Job, Worker
 from coterie.client.sync.mixins import handle_for, inner_of
 from coterie.client.workers.attempts import use_time_limits
-from coterie.client.workers.calls import Handler
+from coterie.client.workers.calls import GiveUp, Handler, is_retried
 from coterie.client.workers.interruptions import await_function, call_function
+from coterie.client.workers.offloading import current_call
 from coterie.client.workers.worker import (
     before_run,
     name_limited_threads,
@@ -96,14 +97,15 @@ class _Dispatcher:
             return lambda job: self._postpone(handle_for(Job, job, self._client), problem)
 
         async def call_coroutine(job: AsyncJob) -> object:
-            return await _awaited_result(job, self._prepare(job, job, function))
+            return await _awaited_result(job, found, self._prepare(job, job, function))
 
         def call_plain(job: AsyncJob) -> object:
             current = handle_for(Job, job, self._client)
-            result = call_function(hold_of(job), self._prepare(job, current, function))
+            with _applying_retry_on(job, found):
+                result = call_function(hold_of(job), self._prepare(job, current, function))
             # For example, a plain decorator has returned the coroutine of the function below it.
             if inspect.isawaitable(result):
-                return _awaited_result(job, lambda: result)
+                return _awaited_result(job, found, lambda: result)
             return _result_for(job, result)
 
         handler = call_coroutine if inspect.iscoroutinefunction(found.function) else call_plain
@@ -146,8 +148,25 @@ class _Dispatcher:
             return True
 
 
-async def _awaited_result(job: AsyncJob, function: Callable[[], Awaitable[object]]) -> object:
-    return _result_for(job, await await_function(hold_of(job), function))
+async def _awaited_result(
+    job: AsyncJob, definition: Definition, function: Callable[[], Awaitable[object]]
+) -> object:
+    with _applying_retry_on(job, definition):
+        result = await await_function(hold_of(job), function)
+    return _result_for(job, result)
+
+
+@contextmanager
+def _applying_retry_on(job: AsyncJob, definition: Definition) -> Iterator[None]:
+    """Ask the worker to give a job up if the block raises an error that is not retried."""
+    try:
+        yield
+    except BaseException as error:
+        if not is_retried(error, definition.retry_on, hold_of(job)):
+            text = "%s has failed, and is not retried, because its error is not in retry_on"
+            report = partial(LOG.error, text, job, exc_info=error)
+            current_call().give_up = GiveUp(error, report)
+        raise
 
 
 def _result_for(job: AsyncJob, result: object) -> object:

@@ -28,6 +28,7 @@ from coterie.errors import LockLost
 W = TypeVar("W")
 Handler: TypeAlias = Callable[[W], object]
 """A function of the program that is called with a job, a task or a leadership."""
+ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
 
 
 def checked(handler: Handler[W]) -> Handler[W]:
@@ -97,6 +98,24 @@ class GiveUp(NamedTuple):
 
     error: BaseException
     report: Callable[[], object]
+
+
+def is_retried(error: BaseException, retry_on: ErrorClasses, hold: Hold) -> bool:
+    """Return whether the option `retry_on` allows a retry. It does not apply after an interruption, such as a time limit."""
+    return hold.interruption is not None or isinstance(error, retry_on)
+
+
+def checked_error_classes(option: str, given: object) -> ErrorClasses:
+    """Return the value of `retry_on` as a tuple, or raise `ValueError`. None allows all exceptions."""
+    if given is None:
+        return (BaseException,)
+    classes = tuple(given) if isinstance(given, list | tuple | set | frozenset) else (given,)
+    for each in classes:
+        if not (isinstance(each, type) and issubclass(each, BaseException)):
+            raise ValueError(
+                f"invalid {option}: {each!r:.100}; expected classes of exceptions, such as (ConnectionError, TimeoutError)"
+            )
+    return classes
 
 
 class FunctionCall:
