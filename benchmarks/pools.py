@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 APPS = {"processes": "benchmarks.apps.coterie_app", "celery": "benchmarks.apps.celery_app"}
 # Both commands must log the same: nothing for a successful job. At INFO, Celery logs two lines for each.
 COMMANDS = {
-    "processes": ("coterie", "worker", f"{APPS['processes']}:app"),
+    "processes": ("coterie", "worker", f"{APPS['processes']}:app", "--quiet"),
     "celery": ("celery", "--app", APPS["celery"], "worker", "--loglevel", "WARNING"),
 }
 POLL_S = 0.005

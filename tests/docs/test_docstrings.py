@@ -138,7 +138,8 @@ async def run(name: str, names: dict[str, Any]) -> None:
     statements = doctest.DocTestParser().get_examples(found.__doc__)
     assert statements, f"{name} has no example"
     if inspect.isfunction(found):
-        assert any(f".{found.__name__}(" in each.source for each in statements), name
+        # A call, or a decorator.
+        assert any(re.search(rf"\.{found.__name__}[(\n]", each.source) for each in statements), name
     for each in statements:
         code = compile(each.source, name, "single", ast.PyCF_ALLOW_TOP_LEVEL_AWAIT)
         # Not the standard output, to which the node logs.

@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, S
 from datetime import datetime
 from functools import cache, partial
 from itertools import repeat
-from typing import Any, ClassVar, Self, TypeVar, cast
+from typing import Any, ClassVar, NamedTuple, Self, TypeVar, cast
 
 import msgspec
 
@@ -537,6 +537,18 @@ def with_payloads(view: JobView) -> JobView:
     return msgspec.structs.replace(view, body=payload_in(view.body), result=payload_in(view.result))
 
 
+class Ending(NamedTuple):
+    """The confirmed end of an attempt.
+
+    Attributes:
+        moved: the state after a release or a fail; None if the job is done.
+        error: the `type` and the `message` of the error that was reported, or None.
+    """
+
+    moved: JobMoved | None = None
+    error: Mapping[str, str] | None = None
+
+
 class AsyncJob(Attempt):
     """A reserved job.
 
@@ -566,6 +578,7 @@ class AsyncJob(Attempt):
     _outcomes: OutcomeSender | None = None
     # The operation and the fields of a release or a fail that the program has begun.
     _unanswered: tuple[Operation[Any], dict[str, object]] | None = None
+    _ending: Ending | None = None
 
     def __init__(
         self,
@@ -625,7 +638,8 @@ class AsyncJob(Attempt):
             raise
 
     def __str__(self) -> str:
-        return f"job {self.id} of {self.tube}"
+        name = self._reserved.name
+        return f"job {self.id} of {self.tube}" + (f" ({name})" if name else "")
 
     @property
     def cancel_requested(self) -> bool:
@@ -703,6 +717,7 @@ class AsyncJob(Attempt):
             self._check_not_ended()
             token = self._reserved.token
             await self._report(self._outcomes.delete(self.tube, self.id, token, self._replacements))
+            self._ending = Ending()
 
     async def release(
         self,
@@ -770,20 +785,28 @@ class AsyncJob(Attempt):
         """End the reservation with an operation, and return the body of its response."""
         self._check_not_ended()
         request = operation(self.id, token=self._reserved.token, **fields)
+        is_done = operation is operations.delete_job
         if self._outcomes is not None:
-            return (await self._report(self._outcomes.send(request, self._replacements))).body
-        self._hold.grant_or_abandon()
-        # A function may undo its work if `done` raises an error, so its worker must not repeat that request.
-        self._unanswered = None if operation is operations.delete_job else (operation, fields)
+            response = await self._report(self._outcomes.send(request, self._replacements))
+        else:
+            self._hold.grant_or_abandon()
+            # A function may undo its work if `done` raises an error, so its worker must not repeat that request.
+            self._unanswered = None if is_done else (operation, fields)
+            response = await self._end_while_held(request)
+        moved = None if is_done else convert(response.body, JobMoved)
+        self._ending = Ending(moved, cast("Any", fields.get("error")))
+        return response.body
+
+    async def _end_while_held(self, request: Request) -> Response:
         with self._renewer.paused():
             try:
-                response = await self._lost_if_refused(self._send_while_held(request))
+                response: Response = await self._lost_if_refused(self._send_while_held(request))
             except Refused:
                 self._unanswered = None
                 raise
             self._hold.end()
             self._renewer.stop()
-        return response.body
+        return response
 
     async def _send_while_held(self, request: Request) -> Response:
         """Try for as long as the reservation may last; the response shows whether it did."""
@@ -864,6 +887,11 @@ async def release_after_loss(job: AsyncJob, outcomes: OutcomeSender) -> None:
     with contextlib.suppress(Refused, WrongCluster):
         request = operations.release_job(job.id, token=job._reserved.token)
         await outcomes.send(request, job._replacements)
+
+
+def ending_of(job: AsyncJob) -> Ending | None:
+    """Return how this client has ended a job; None if the cluster has not confirmed that."""
+    return job._ending
 
 
 def reservation_of(job: AsyncJob) -> tuple[Reservation, bytes]:

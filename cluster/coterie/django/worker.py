@@ -40,7 +40,7 @@ from coterie.django.interruptions import call_task
 from coterie.django.options import Config, suggestion
 from coterie.errors import CoterieError
 
-_GIVEN_UP = "%s (%s) has failed, and is not retried"
+_GIVEN_UP = "%s has failed, and is not retried"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -213,10 +213,8 @@ class TaskWorker:
                 replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=errors)
             )
         close_old_connections()
-        if _django_prints_errors():
-            LOG.warning(_GIVEN_UP, job, job.name)
-        else:
-            LOG.error(_GIVEN_UP, job, job.name, exc_info=error)
+        if not _django_prints_errors():
+            LOG.error(_GIVEN_UP, job, exc_info=error)
 
     def _raise_if_timed_out(self, job: Job) -> None:
         """Raise the error of a previous attempt that was killed or hung after its time limit, and could not give the job up."""
@@ -245,7 +243,7 @@ def _save(result: Any, value: object) -> tuple[Any, object] | Exception:
 
 
 def _give_up(job: Job, error: BaseException) -> None:
-    LOG.error(_GIVEN_UP, job, job.name, exc_info=error)
+    LOG.error(_GIVEN_UP, job, exc_info=error)
     job.fail(error=error)
 
 

@@ -100,7 +100,7 @@ def test_after_a_failure_a_job_is_released_or_given_up(shell: Shell) -> None:
     """With a delay before the next attempt."""
     shell.run("jobs", "put", "mail", "one", "--retry-delay", "1h")
     code, _, err = run(*work(shell, "--count", "1", "--", "sh", "-c", "exit 3"))
-    what = "job 1 of mail failed at attempt 1; retried in TIME"
+    what = "job 1 of mail failed at attempt 1 after TIME; retried in TIME"
     assert (code, without_jitter(err)) == (0, f"{what}: the command ended with exit code 3\n")
     assert counts(shell) == ["0", "1", "0", "0"]
     shell.run("jobs", "retry", "mail")

@@ -103,6 +103,12 @@ def fails():
 
 
 @job
+def prints_and_waits():
+    print("printed before the gate")
+    gated()
+
+
+@job
 def raises(kind):
     raise getattr(builtins, kind)("bolts")
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.django.working import until
 from tests.launcher.children.project import Project, each_pool, only_app
 
 
@@ -42,6 +43,19 @@ def test_a_dead_child_is_retried_and_an_unknown_function_waits(project: Project)
     jobs = project.put("dies", {"how": "SIGKILL"}), project.put("unknown")
     project.burst()
     assert [project.tube.job(each).state for each in jobs] == ["retrying", "delayed"]
+
+
+@each_pool
+def test_an_error_after_a_stop_does_not_count(project: Project, options: list[str]) -> None:
+    job = project.put("waits_for", {"name": "gate", "error": "bolts"})
+    worker = project.start(*options)
+    project.pids("started", 1)
+    worker.terminate()
+    until(lambda: "stopping after a signal" in project.log)
+    project.open_gate()
+    project.check_exit(worker)
+    view = project.tube.job(job)
+    assert (view.state, view.failures) == ("ready", 0)
 
 
 def test_an_error_after_a_cancel_does_not_count(project: Project) -> None:

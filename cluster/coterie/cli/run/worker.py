@@ -61,6 +61,7 @@ Exit codes: see coterie --help
 )
 @click.option("--max-jobs", type=click.IntRange(1), help="Exit after this number of attempts.")
 @click.option("--burst", is_flag=True, help="Exit when no job is ready or in progress.")
+@click.option("--quiet", is_flag=True, help="Log no line for each job. Errors are still logged.")
 @click.option(
     "--reload",
     is_flag=True,
@@ -76,6 +77,7 @@ def command(
     max_run_ms: int | None,
     max_jobs: int | None,
     burst: bool,
+    quiet: bool,
     reload: bool,
     grace_ms: int,
     endpoints: tuple[str, ...],
@@ -93,7 +95,7 @@ def command(
     """
     from coterie.client.functions.app import App
     from coterie.client.workers.reloading import is_reloaded, reload_on_changes
-    from coterie.launcher import children
+    from coterie.launcher import children, worker_output
 
     # Before the import, which can start programs, and change the working directory and the environment.
     is_child, folder, environ = children.is_child(), Path.cwd(), os.environ.copy()
@@ -101,16 +103,18 @@ def command(
         with _as_usage_error():
             reload_on_changes()
         return
+    worker_output.print_at_once()
     found = imported(target, endpoints)
-    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    logging.basicConfig(level=logging.INFO, format=worker_output.FORMAT)
+    worker_output.show_log()
     if is_child:
         children.serve(found.worker())
         return
     service = _service_for(target, found, tubes, concurrency, max_run_ms)
     if isinstance(found, App) and not threads:
         children.use_children(service, folder, environ)
-    if max_jobs or burst:
-        _limit(service, max_jobs, burst)
+    _set_options(service, max_jobs, burst=burst, quiet=quiet)
+    worker_output.log_in_background()
     with exits.on_error("coterie worker"):
         _run(service, grace_ms)
 
@@ -150,14 +154,18 @@ def _service_for(
     )
 
 
-def _limit(service: Any, max_jobs: int | None, burst: bool) -> None:
+def _set_options(service: Any, max_jobs: int | None, *, burst: bool, quiet: bool) -> None:
+    """Apply the options that only a worker of jobs has."""
     from coterie.client.sync.mixins import Handle, inner_of
-    from coterie.client.workers.worker import AsyncWorker, limit_work
+    from coterie.client.workers.worker import AsyncWorker, limit_work, log_each_job
 
     inner = inner_of(service) if isinstance(service, Handle) else service
-    if not isinstance(inner, AsyncWorker):
+    if isinstance(inner, AsyncWorker):
+        limit_work(inner, max_jobs=max_jobs, burst=burst)
+        if not quiet:
+            log_each_job(inner)
+    elif max_jobs or burst:
         raise click.UsageError("--max-jobs and --burst are for jobs; a runner has tasks")
-    limit_work(inner, max_jobs=max_jobs, burst=burst)
 
 
 @contextmanager

@@ -127,17 +127,22 @@ class FunctionCall:
         is_running: the handler has not ended.
         result: the value that it has returned.
         give_up: the handler may set it before it raises its error.
+        duration_s: how long the handler has run, when it has ended.
+        is_logged: the log has a line about the end of its attempt.
     """
 
     is_running = True
     result: Any = None
     give_up: GiveUp | None = None
+    duration_s = 0.0
+    is_logged = False
     _error: BaseException | None = None
     # The work of the threads whose wait the interruption has cancelled.
     _offloaded: tuple[Future[Any], ...] = ()
 
     def __init__(self, handler: Handler[Any], held: Held):
         self._handler, self.held, self.hold = handler, held, hold_of(held)
+        self._started_s = self.hold.renewer.loop.time()
         self._context = copy_context()
         self._context.run(CALL.set, ref(self))
         self._woken: asyncio.Future[None] = self.hold.renewer.loop.create_future()
@@ -278,7 +283,7 @@ class FunctionCall:
         self.check_loss()
         self.hold.renewer.unlisten(self)
         self.hold.on_interrupt.clear()
-        self.is_running = False
+        self.is_running, self.duration_s = False, self.hold.renewer.loop.time() - self._started_s
         self.stop_waiting()
 
 

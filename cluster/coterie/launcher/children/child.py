@@ -5,12 +5,10 @@ from __future__ import annotations
 import asyncio
 import faulthandler
 import inspect
-import io
 import os
 import resource
 import signal
 import socket
-import sys
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
@@ -77,7 +75,7 @@ class Child:
 
     def serve(self) -> None:
         """Run jobs until this process is interrupted, or the parent has ended."""
-        _prepare_output()
+        _prepare_dumps()
         remove_handlers()
         # systemd sends SIGTERM to all processes, but only the parent knows when the grace time ends.
         with on_signals(lambda: None), closing(self._runner), self._socket, self._input:
@@ -300,14 +298,12 @@ def _take_stdin() -> socket.socket:
     return parent
 
 
-def _prepare_output() -> None:
-    """Make sure that the death of this process loses no printed line, and shows where the job was."""
+def _prepare_dumps() -> None:
+    """Make sure that the death of this process shows where the job was."""
     stacks = int(os.environ.pop(STACKS_VARIABLE))
     os.set_inheritable(stacks, False)
     # Unlike a handler in Python, this one also runs inside a call in C.
     faulthandler.register(DUMP_STACKS, stacks)
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)
     # The application may have replaced or closed `sys.stderr`.
     with suppress(AttributeError, OSError, RuntimeError, ValueError):
         faulthandler.enable()

@@ -10,13 +10,11 @@ stops, time limits, cancels and losses are the usual ones (`client/workers/super
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 import signal
 import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -91,7 +89,6 @@ class Children:
 
     def _start(self, supervisor: Supervisor, count: int) -> None:
         self._supervisor = supervisor
-        _log_in_background()
         self._update()
         for _ in range(count):
             supervisor.start_task(self._keep_one_child())
@@ -433,23 +430,6 @@ class _Child:
     def _send(self, message: Message) -> None:
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(message.encoded())
-
-
-def _log_in_background() -> None:
-    """Call the handlers of our log in a thread.
-
-    A job can fill the pipe of the output, and a handler can send mail. In the event loop, that would stop the renewals.
-    """
-    thread = ThreadPoolExecutor(1, "coterie log")
-
-    def pass_on(record: logging.LogRecord) -> bool:
-        try:
-            thread.submit(LOG.callHandlers, record)
-        except RuntimeError:  # The program is ending.
-            return True
-        return False
-
-    LOG.addFilter(pass_on)
 
 
 def _status_of(job: AsyncJob) -> Status:

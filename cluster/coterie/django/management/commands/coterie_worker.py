@@ -11,13 +11,15 @@ from django.core import checks
 from django.core.management.base import CommandError
 
 from coterie.client.sync.client import Worker
+from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.exiting import exit_soon
 from coterie.client.workers.reloading import is_reloaded, reload_on_changes
 from coterie.client.workers.service import GRACE
+from coterie.client.workers.worker import log_each_job
 from coterie.django.backend import CoterieBackend
 from coterie.django.declarations import BackendDeclarations
 from coterie.django.management.base import BackendCommand
-from coterie.launcher import children
+from coterie.launcher import children, worker_output
 
 
 class Command(BackendCommand):
@@ -49,6 +51,11 @@ class Command(BackendCommand):
         add("--max-tasks", type=int, help="exit after this number of attempts")
         add("--batch", action="store_true", help="exit when no task is ready or in progress")
         add(
+            "--quiet",
+            action="store_true",
+            help="log no line for each task; errors are still logged",
+        )
+        add(
             "--reload",
             action="store_true",
             help="for development: restart when a Python file changes; needs the package watchfiles",
@@ -64,6 +71,10 @@ class Command(BackendCommand):
     def handle_backend(self, backend: CoterieBackend, options: dict[str, Any]) -> None:
         """Run the worker."""
         queues = options["queue"] or backend.config.known_queues
+        # With `call_command`, the output and the log belong to the calling program, such as a test runner.
+        if self._called_from_command_line:
+            worker_output.print_at_once()
+            worker_output.show_log()
         if children.is_child():
             children.serve(backend.worker(queues).job_worker)
             return
@@ -72,6 +83,10 @@ class Command(BackendCommand):
             return
         worker = backend.worker(queues, options["concurrency"])
         worker.limit(max_tasks=options["max_tasks"], batch=options["batch"])
+        if not options["quiet"]:
+            log_each_job(inner_of(worker.job_worker))
+        if self._called_from_command_line:
+            worker_output.log_in_background()
         if not options["threads"]:
             self._use_children(worker.job_worker)
         BackendDeclarations(backend.config, backend.client).create_missing()

@@ -1,0 +1,59 @@
+"""The output and the log of the commands `coterie worker` and `coterie_worker`, which own their process."""
+
+from __future__ import annotations
+
+import io
+import logging
+import os
+import sys
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import copy_context
+
+from coterie.client.rpc.connection import LOG
+from coterie.client.sync.portal import is_gevent
+
+FORMAT = "%(asctime)s %(levelname)s %(message)s"
+# If this many records wait for a slow reader, new ones below WARNING are dropped.
+BACKLOG_MAX = 10_000
+
+
+def print_at_once() -> None:
+    """Write each printed line at once. In a pipe or a file, Python would collect 8 KiB, and lose them in a crash."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(line_buffering=True)
+
+
+def show_log() -> None:
+    """Let the logger `coterie` show INFO, unless the application has set its level. Without a handler, use standard error."""
+    if LOG.level == logging.NOTSET and not LOG.isEnabledFor(logging.INFO):
+        LOG.setLevel(logging.INFO)
+    if not LOG.hasHandlers():
+        LOG.addHandler(handler := logging.StreamHandler())
+        handler.setFormatter(logging.Formatter(FORMAT))
+
+
+def log_in_background() -> None:
+    """Call the handlers of our log in a thread, with the context variables of each record.
+
+    A job can fill the pipe of the output, and a handler can send mail. In the event loop, that would stop the renewals.
+    """
+    # Its threads are greenlets, which cannot be used from the thread of the event loop.
+    if is_gevent():
+        return
+    thread, pid = ThreadPoolExecutor(1, "coterie log"), os.getpid()
+    waiting: set[Future[None]] = set()
+
+    def pass_on(record: logging.LogRecord) -> bool:
+        """Return whether the caller has to handle the record itself."""
+        # A fork that a job has made does not have the thread.
+        if os.getpid() != pid:
+            return True
+        if len(waiting) < BACKLOG_MAX or record.levelno >= logging.WARNING:
+            try:
+                waiting.add(writing := thread.submit(copy_context().run, LOG.callHandlers, record))
+            except RuntimeError:  # The program is ending.
+                return True
+            writing.add_done_callback(waiting.discard)
+        return False
+
+    LOG.addFilter(pass_on)
