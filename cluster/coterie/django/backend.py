@@ -94,7 +94,9 @@ class CoterieBackend(compat.BaseTaskBackend):
         config, path, at = self.config, task.module_path, task.run_after
         if path not in config.tasks:
             raise compat.InvalidTask(f'workers cannot find the task "{path}"; {HINT}')
-        if not is_tube_name(tube := config.tube(task.queue_name)):
+        if not config.allows(queue := task.queue_name):
+            raise compat.InvalidTask(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
+        if not is_tube_name(tube := config.tube(queue)):
             raise compat.InvalidTask(f"invalid name of a tube: {tube!r}; {TUBE_HINT}")
         job = KeyedJob(tube, secrets.token_hex(KEY_LENGTH // 2))
         call = Call(path, list(args), dict(kwargs), at, timezone.now())
@@ -189,5 +191,7 @@ class CoterieBackend(compat.BaseTaskBackend):
                 return self.client.tube(tube).job(key=key)
             case int(id) if constant_time_compare(results.signed_id(id), result_id):
                 request = operations.get_job(id)
-                return with_payloads(request.decode(self.client.call(request)))
+                job = with_payloads(request.decode(self.client.call(request)))
+                # Two environments of a project may have the same SECRET_KEY.
+                return None if self.config.queue_of(job.tube) is None else job
         return None

@@ -178,8 +178,7 @@ def _unknown_task(config: Config, where: str, path: str) -> Any:
 
 def _check_queue(config: Config, where: str, queue: str) -> Iterator[Any]:
     if not config.allows(queue):
-        hint = f"add it to QUEUES, or {suggestion(queue, config.queues)}"
-        yield _error(4, where, f'unknown queue "{queue}"', hint)
+        yield _error(4, where, f'unknown queue "{queue}"', config.queue_hint(queue))
 
 
 def _check_group(where: str, argument: str | None, candidates: list[Any]) -> Iterator[Any]:

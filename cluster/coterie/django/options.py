@@ -192,7 +192,7 @@ class Config:
     """The settings of a backend, and its tasks.
 
     Args:
-        queues: its QUEUES; if there are none, any queue is allowed.
+        queues: its QUEUES; if there are none, any queue without "/" is allowed.
 
     Raises:
         InvalidOption: PREFIX is missing, or an option is unknown or has an invalid value.
@@ -220,7 +220,14 @@ class Config:
 
     def allows(self, queue: str) -> bool:
         """Return whether tasks may use a queue."""
-        return not self.queues or queue in self.queues
+        # With the prefix "shop/", the queue "staging/default" would be a tube of the prefix "shop/staging/".
+        return queue in self.queues if self.queues else "/" not in queue
+
+    def queue_hint(self, queue: str) -> str:
+        """Return a hint for a queue that is not allowed."""
+        if not self.queues:
+            return 'a queue with "/" in its name must be in QUEUES'
+        return f"add it to QUEUES, or {suggestion(queue, self.queues)}"
 
     @property
     def schedule_prefix(self) -> str:

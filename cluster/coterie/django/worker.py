@@ -37,7 +37,7 @@ from coterie.django import results
 from coterie.django.calls import bind, call_in
 from coterie.django.compat import Status, base, normalize_json, signals, tasks
 from coterie.django.interruptions import call_task
-from coterie.django.options import Config, suggestion
+from coterie.django.options import Config
 from coterie.errors import CoterieError
 
 _GIVEN_UP = "%s has failed, and is not retried"
@@ -74,7 +74,7 @@ class TaskWorker:
     ) -> None:
         for queue in queues:
             if not config.allows(queue):
-                raise ValueError(f'unknown queue "{queue}"; {suggestion(queue, config.queues)}')
+                raise ValueError(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
         # Import the tasks now, so that a broken module stops the worker before it takes a job.
         found = config.tasks
         self._config, self._client, self._sender = config, client, sender
