@@ -19,6 +19,7 @@ from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import call_command
 from django.db import OperationalError, connection, connections
+from django.db.models import signals as model_signals
 from django.db.transaction import atomic
 from django.test import override_settings
 from django.test.utils import CaptureQueriesContext
@@ -132,6 +133,52 @@ def test_a_worker_puts_the_task_of_a_dead_process(
     assert backend.get_result(result.id, wait="1ms").status == "READY"
     with backend.relay.running(), working(backend):
         assert backend.get_result(result.id, wait="1m").return_value == 3
+
+
+class Order:
+    """The sender of a model signal."""
+
+
+@pytest.mark.parametrize(
+    "name", ["pre_init", "post_init", "pre_save", "post_save", "pre_delete", "post_delete"]
+)
+def test_a_receiver_for_all_models_gives_one_task(
+    shop: Any, make: Any, enqueued: Enqueued, name: str
+) -> None:
+    signal, senders = getattr(model_signals, name), []
+
+    def audit(sender: object, **_: object) -> None:
+        senders.append(sender)
+        # Without a limit, this test would not end if our rows sent the signal.
+        if len(senders) < 5:
+            shop.add.enqueue(len(senders))
+
+    backend = make()
+    signal.connect(audit)
+    try:
+        signal.send(Order)
+        with crash(), atomic():
+            signal.send(Order)
+        table().update(created_at=PAST)
+        key = table().values_list("key", flat=True).first()
+        assert backend.get_result(f"shop~default:{key}").status == "READY"
+        assert outbox.describe_stuck(backend.config, "default")
+        backend.relay.put_all()
+    finally:
+        signal.disconnect(audit)
+    assert (senders, enqueued(), table().count()) == ([Order, Order], [1, 2], 0)
+
+
+def test_a_group_keeps_its_order_if_an_insert_returns_no_id(
+    shop: Any, make: Any, enqueued: Enqueued, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As on MySQL."""
+    monkeypatch.setattr(type(connection.features), "can_return_rows_from_bulk_insert", False)
+    make(GROUP_ARGUMENT="tenant")
+    with crash():
+        shop.add.enqueue(1, tenant=7)
+    shop.add.enqueue(2, tenant=7)
+    assert enqueued() == [1, 2]
 
 
 def test_an_idle_worker_only_reads(make: Any) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import threading
 from bisect import insort
 from collections import defaultdict
-from collections.abc import Hashable
+from collections.abc import Collection, Hashable
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
@@ -21,8 +21,9 @@ from weakref import WeakValueDictionary
 import msgspec
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections, router
+from django.db import connections, router, transaction
 from django.db.models import Q
+from django.db.models.base import ModelState
 from django.db.models.functions import Now
 
 from coterie.client.rpc.clock import now_ms
@@ -77,7 +78,8 @@ class _Thread(threading.local):
 _THREAD = _Thread()
 
 
-# The table.
+# The table. Its rows must not send Django's model signals, because a receiver for all models may enqueue a task,
+# whose row would send the next signal. So read them with `values_list`, and use the functions below to write them.
 
 
 def _model() -> Any:
@@ -120,12 +122,40 @@ def rows_of(config: Config, database: str) -> Any:
     return _model().objects.using(database).filter(backend=config.tube(config.alias))
 
 
+def _new_row(**values: object) -> Any:
+    """Return an unsaved row. The constructor would send `pre_init` and `post_init`."""
+    model = _model()
+    row = model.__new__(model)
+    defaults = {field.attname: field.get_default() for field in model._meta.concrete_fields}
+    vars(row).update(defaults | values, _state=ModelState())
+    return row
+
+
+def _insert(database: str, row: Any) -> None:
+    """Insert a row, and set its id."""
+    table = _model().objects.using(database)
+    # MySQL does not return the id. Read it before the commit, after which a worker could delete the row.
+    with transaction.atomic(database, savepoint=False):
+        table.bulk_create([row])
+        if row.id is None:
+            row.id = table.values_list("id", flat=True).get(key=row.key)
+
+
+def delete(database: str, claim: str, ids: Collection[int]) -> None:
+    """Delete rows by id, except those that another process has claimed since."""
+    places = ", ".join(["%s"] * len(ids))
+    query = f"DELETE FROM coterie_outbox WHERE claim = %s AND id IN ({places})"  # noqa: S608 - only placeholders
+    with connections[database].cursor() as cursor:
+        cursor.execute(query, [claim, *ids])
+
+
 def find(config: Config, job: KeyedJob) -> dict[str, Any] | None:
     """Return the body of the request for a job that is in the table."""
     for position, database in enumerate(databases()):
         try:
             if has_table(database):
-                for row in rows_of(config, database).filter(tube=job.tube, key=job.key):
+                rows = rows_of(config, database).filter(tube=job.tube, key=job.key)
+                for row in rows.values_list(named=True):
                     return request_in(row)
         except Exception:
             # A second database may be unreachable, or forbidden in a test.
@@ -142,6 +172,7 @@ def request_in(row: Any) -> dict[str, Any]:
 def describe_stuck(config: Config, database: str) -> str | None:
     """Return a sentence about the rows that are old or refused; None if there are none."""
     stuck = rows_of(config, database).filter(Q(created_at__lt=Now() - OLD) | ~Q(error=""))
+    stuck = stuck.values_list(named=True)
     if (row := stuck.exclude(error="").first() or stuck.first()) is None:
         return None
     return (
@@ -188,7 +219,7 @@ def add(backend: Any, job: KeyedJob, request: Request, result: Any) -> None:
     config, allowed, transactions = backend.config, databases(), _open_transactions()
     if not (allowed and has_table(allowed[0])):
         raise ImproperlyConfigured(f"the table coterie_outbox is missing; {MIGRATE_HINT}")
-    row = _model()(
+    row = _new_row(
         backend=config.tube(config.alias),
         tube=job.tube,
         group=(request.body or {}).get("group", ""),
@@ -231,7 +262,7 @@ class _Pending:
 
     def write(self, database: str) -> None:
         """Insert the row."""
-        self.row.save(using=database)
+        _insert(database, self.row)
         self.database = database
 
     def finish(self) -> None:

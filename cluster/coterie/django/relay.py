@@ -197,7 +197,7 @@ class _Claim:
         wanted.filter(_is_free()).update(
             claim=token, claims=F("claims") + 1, claimed_until=Now() + CLAIM
         )
-        self._claimed = wanted.filter(claim=token)
+        self._token, self._claimed = token, wanted.filter(claim=token)
         self._rows: list[Any] = []
         self._groups_with_invalid_row: set[str] = set()
         # The ids of the claimed rows that were not sent or were refused, and of those that are in the cluster.
@@ -205,7 +205,7 @@ class _Claim:
         self._done: set[int] = set()
         groups_of_others = set()
         # With ORDER BY, PostgreSQL may scan a table that has grown since its last statistics.
-        for row in sorted(wanted, key=lambda row: row.id):
+        for row in sorted(wanted.values_list(named=True), key=lambda row: row.id):
             if row.claim != token:
                 groups_of_others.add(row.group)
                 continue
@@ -231,7 +231,7 @@ class _Claim:
 
     def _end(self, changes: dict[str, str]) -> None:
         if self._done:
-            self._claimed.filter(id__in=self._done).delete()
+            outbox.delete(self._claimed.db, self._token, self._done)
         if unsent := self._unsent - self._done:
             self._release(unsent, claimed_until=None, **changes)
 
