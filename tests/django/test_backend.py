@@ -75,15 +75,14 @@ def test_a_task_is_cancelled_by_the_id_of_its_result(
             backend.cancel(id, running=True)
 
 
-def test_a_task_sees_when_it_was_put_and_for_when(
+def test_a_task_sees_when_it_was_enqueued_and_for_when(
     shop: Any, make: Any, coterie: VirtualCluster
 ) -> None:
     backend, due_at = make(), datetime(2020, 2, 2, tzinfo=UTC)
     result = shop.times.using(run_after=due_at).enqueue()
-    job = coterie.client().tube("shop/default").job(key=key_of(result))
     coterie.advance("1h")
-    created_at, seen_due_at = map(datetime.fromisoformat, finished(backend, result).return_value)
-    assert (round(created_at.timestamp() * 1_000), seen_due_at) == (job.created_at_ms, due_at)
+    times = map(datetime.fromisoformat, finished(backend, result).return_value)
+    assert [*times] == [result.enqueued_at, due_at]
 
 
 def test_arguments_must_be_json(shop: Any, make: Any) -> None:

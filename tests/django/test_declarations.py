@@ -263,6 +263,20 @@ def test_a_schedule_has_the_time_zone_and_the_options_of_the_project(
     assert (job.name, job.group, job.result["value"]) == (ADD, "7", 1)
 
 
+def test_a_late_run_sees_the_time_of_its_schedule(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    backend = make(SCHEDULES={"nightly": {"TASK": shop.times.module_path, "CRON": "0 3 * * *"}})
+    apply()
+    coterie.advance_to(datetime(2026, 1, 1, 20, tzinfo=UTC))
+    (run,) = coterie.client().schedule(NAME).show().runs
+    with working(backend):
+        job = coterie.client().tube("shop/default").job(run.job, wait="1m")
+    created_at, due_at = map(datetime.fromisoformat, job.result["value"])
+    assert round(created_at.timestamp() * 1_000) == job.created_at_ms
+    assert due_at == datetime(2026, 1, 1, 18, tzinfo=UTC)
+
+
 @pytest.mark.coterie_nodes(1)
 @pytest.mark.coterie_access(True)
 def test_the_rights_that_the_tutorial_names(

@@ -29,7 +29,7 @@ from coterie.client.rpc.retry import Policy
 from coterie.django import outbox, relay
 from coterie.django.compat import exceptions, signals
 from coterie.testing import ProcessCluster, VirtualCluster, allow_endpoints
-from tests.django.working import working
+from tests.django.working import finished, working
 
 Enqueued = Callable[[], list[object]]
 PAST, FUTURE = datetime(2000, 1, 1, tzinfo=UTC), datetime(3000, 1, 1, tzinfo=UTC)
@@ -133,6 +133,22 @@ def test_a_worker_puts_the_task_of_a_dead_process(
     assert backend.get_result(result.id, wait="1ms").status == "READY"
     with backend.relay.running(), working(backend):
         assert backend.get_result(result.id, wait="1m").return_value == 3
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+@pytest.mark.parametrize("run_after", [None, PAST])
+def test_a_task_keeps_its_times_in_the_outbox(
+    shop: Any, make: Any, coterie: VirtualCluster, run_after: datetime | None, use_tz: bool
+) -> None:
+    backend = make()
+    with override_settings(USE_TZ=use_tz):
+        with crash():
+            result = shop.times.using(run_after=run_after).enqueue()
+        enqueued_at = result.enqueued_at.astimezone(UTC)
+        coterie.advance("1h")
+        backend.relay.put_all()
+        times = finished(backend, result).return_value
+    assert times == [enqueued_at.isoformat(), (run_after or enqueued_at).isoformat()]
 
 
 class Order:

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import partial
 from inspect import iscoroutinefunction
 from traceback import format_exception
@@ -45,7 +45,7 @@ _GIVEN_UP = "%s has failed, and is not retried"
 
 @dataclass(frozen=True, kw_only=True)
 class TaskContext(tasks.TaskContext):  # type: ignore[name-defined]  # of either package
-    """Django's context, with the times of the job. A retry changes neither.
+    """Django's context, with the times of the task, in UTC. A retry changes neither.
 
     Attributes:
         created_at: when the task was enqueued.
@@ -175,11 +175,7 @@ class TaskWorker:
     def _attempt(self, job: Job, result: Any) -> object:
         task, hold = result.task, hold_of(inner_of(job))
         options = self._config.options_of(task.queue_name, task.module_path)
-        context = []
-        if task.takes_context:
-            context = [
-                TaskContext(task_result=result, created_at=job.created_at, due_at=job.due_at)
-            ]
+        context = [_context_of(job, result)] if task.takes_context else []
         try:
             if job.failures > options.retries:
                 self._raise_if_timed_out(job)
@@ -226,6 +222,16 @@ class TaskWorker:
     def _send_finished(self, result: Any) -> None:
         """Send the signal. An error of a receiver must not repeat the task."""
         signals.task_finished.send_robust(self._sender, task_result=result)
+
+
+def _context_of(job: Job, result: Any) -> TaskContext:
+    """Return the context of a task. After an outage, its job is much newer than its enqueue."""
+    call, created_at, due_at = call_in(job.body), job.created_at, job.due_at
+    # The run of a schedule has no enqueue.
+    if call.enqueued_at is not None:
+        created_at = call.enqueued_at.astimezone(UTC)
+        due_at = created_at if call.run_after is None else job.due_at
+    return TaskContext(task_result=result, created_at=created_at, due_at=due_at)
 
 
 def _save(result: Any, value: object) -> tuple[Any, object] | Exception:
