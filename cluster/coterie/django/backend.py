@@ -7,7 +7,6 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import cache, cached_property
 from typing import Any
 
@@ -22,7 +21,7 @@ from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.responses import JobView
 from coterie.client.rpc.result_ids import KEY_LENGTH, KeyedJob, job_in
 from coterie.client.sync.client import Client
-from coterie.django import compat, outbox, results
+from coterie.django import compat, in_tests, outbox, results
 from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
@@ -33,9 +32,6 @@ from coterie.errors import JobNotFound
 # How often `get_result` looks whether a task has left the outbox.
 OUTBOX_POLL_MS = 200
 
-# By id. Django makes a backend for each thread, and a live server test has several threads.
-_TEST_RESULTS: dict[str, Any] = {}
-
 
 # The backends of all threads share one client.
 @cache
@@ -44,7 +40,7 @@ def _shared_client(endpoints: str | tuple[str, ...] | None, tls: Any, token: Any
 
 
 class CoterieBackend(compat.BaseTaskBackend):
-    """Stores tasks and their results in a Coterie cluster. In Django's tests, it runs them at once."""
+    """Stores tasks and their results in a Coterie cluster. In Django's tests, it runs them itself."""
 
     supports_defer = True
     supports_async_task = True
@@ -101,12 +97,12 @@ class CoterieBackend(compat.BaseTaskBackend):
         job = KeyedJob(tube, secrets.token_hex(KEY_LENGTH // 2))
         call = Call(path, list(args), dict(kwargs), at, timezone.now())
         request = put_request(config, task, call, job)
+        result = results.new_result(config, task, str(job), call)
         if self._is_isolated:
-            kind = compat.ImmediateBackend if at is None else compat.DummyBackend
-            result = kind(self.alias, {"QUEUES": self.queues}).enqueue(task, args, kwargs)
-            return _TEST_RESULTS.setdefault(result.id, result)
+            transactions = outbox.open_transactions() if self._uses_outbox else set()
+            return in_tests.enqueue(type(self), result, transactions)
         # An invalid option of the client must raise before the commit.
-        client, result = self.client, results.new_result(config, task, str(job), call)
+        client = self.client
         if self._uses_outbox:
             outbox.add(self, job, request, result)
         else:
@@ -123,8 +119,8 @@ class CoterieBackend(compat.BaseTaskBackend):
                 It has no effect inside the transaction that has enqueued the task.
         """
         if self._is_isolated:
-            if result_id in _TEST_RESULTS:
-                return _TEST_RESULTS[result_id]
+            if result := in_tests.get_result(str(result_id)):
+                return result
         elif uncommitted := outbox.uncommitted_result(self.config, str(result_id)):
             return uncommitted
         elif result := self._committed_result(str(result_id), ms_of(wait, "wait")):
@@ -145,10 +141,7 @@ class CoterieBackend(compat.BaseTaskBackend):
             TaskResultDoesNotExist: the cluster does not have the task, for example because it is still in the outbox.
         """
         if self._is_isolated:
-            result = self.get_result(result_id)
-            if is_waiting := result.status == compat.Status.READY:
-                _TEST_RESULTS[result_id] = replace(result, status=compat.Status.FAILED)
-            return bool(is_waiting)
+            return in_tests.cancel(str(result_id))
         with suppress(JobNotFound):
             if job := self._job_of(str(result_id)):
                 # A cancel would replace the error of a failed task, which will not run anyway.

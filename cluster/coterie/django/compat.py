@@ -18,8 +18,6 @@ exceptions = import_module(f"{_PACKAGE}.exceptions")
 signals = import_module(f"{_PACKAGE}.signals")
 
 BaseTaskBackend = import_module(f"{_PACKAGE}.backends.base").BaseTaskBackend
-DummyBackend = import_module(f"{_PACKAGE}.backends.dummy").DummyBackend
-ImmediateBackend = import_module(f"{_PACKAGE}.backends.immediate").ImmediateBackend
 InvalidTask = exceptions.InvalidTask if _IS_BUILT_IN else exceptions.InvalidTaskError
 Status = tasks.TaskResultStatus
 normalize_json = import_module(

@@ -193,7 +193,7 @@ def is_in_test_case() -> bool:
     )
 
 
-def _open_transactions() -> set[str]:
+def open_transactions() -> set[str]:
     """Return the databases that will commit at the end of an `atomic` block of this thread."""
     return {
         connection.alias
@@ -205,7 +205,7 @@ def _open_transactions() -> set[str]:
 def uncommitted_result(config: Config, result_id: str) -> Any:
     """Return the result of a task that waits for a commit of this thread, or None."""
     task = _THREAD.pending.get(result_id)
-    if task and task.result.backend == config.alias and _open_transactions():
+    if task and task.result.backend == config.alias and open_transactions():
         return task.result
     return None
 
@@ -216,7 +216,7 @@ def add(backend: Any, job: KeyedJob, request: Request, result: Any) -> None:
     Raises:
         ImproperlyConfigured: the main database has no table.
     """
-    config, allowed, transactions = backend.config, databases(), _open_transactions()
+    config, allowed, transactions = backend.config, databases(), open_transactions()
     if not (allowed and has_table(allowed[0])):
         raise ImproperlyConfigured(f"the table coterie_outbox is missing; {MIGRATE_HINT}")
     row = _new_row(

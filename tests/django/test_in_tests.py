@@ -1,0 +1,124 @@
+"""The backend in the tests of a project, where it runs tasks without the cluster."""
+
+from __future__ import annotations
+
+import unittest
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from typing import Any
+
+import pytest
+from django import test
+from django.db.transaction import atomic, on_commit
+
+from coterie.django.compat import exceptions, signals
+from tests.django.test_transactions import rolled_back
+
+
+@pytest.fixture(autouse=True)
+def backend(make: Any) -> Iterator[Any]:
+    test.utils.setup_test_environment()
+    yield make()
+    test.utils.teardown_test_environment()
+
+
+@pytest.fixture
+def seen() -> Iterator[list[str]]:
+    """Return a list that gets the status of a task at each of Django's signals."""
+    seen = []
+
+    def receive(task_result: Any, **_: object) -> None:
+        seen.append(task_result.status)
+
+    all_signals = (signals.task_enqueued, signals.task_started, signals.task_finished)
+    for signal in all_signals:
+        signal.connect(receive)
+    yield seen
+    for signal in all_signals:
+        signal.disconnect(receive)
+
+
+def run_in(kind: type, function: Any) -> None:
+    case = type("Case", (kind,), {"runTest": lambda _: function()})
+    outcome = unittest.TestSuite([case()]).run(unittest.TestResult())
+    assert (outcome.testsRun, outcome.errors, outcome.failures) == (1, [], [])
+
+
+def test_a_transaction_test_case_runs_a_task_after_the_commit(shop: Any, seen: list[str]) -> None:
+    def check() -> None:
+        numbers = [1]
+        with atomic():
+            result = shop.add.enqueue(numbers, [2])
+            numbers.clear()
+            result.refresh()
+            assert (result.status, seen) == ("READY", [])
+        assert seen == ["READY", "RUNNING", "SUCCESSFUL"]
+        result.refresh()
+        assert (result.return_value, result.attempts) == ([1, 2], 1)
+        assert result.enqueued_at <= result.started_at <= result.finished_at
+
+    run_in(test.TransactionTestCase, check)
+
+
+@pytest.mark.parametrize("run_after", [None, datetime(3000, 1, 1, tzinfo=UTC)])
+def test_a_rollback_drops_the_task(shop: Any, seen: list[str], run_after: datetime | None) -> None:
+    task = shop.add.using(run_after=run_after)
+    with rolled_back(), atomic():
+        first = task.enqueue(1)
+    with atomic(), rolled_back():
+        second = task.enqueue(2)
+    assert seen == []
+    for result in (first, second):
+        with pytest.raises(exceptions.TaskResultDoesNotExist):
+            result.refresh()
+
+
+def test_a_task_waits_for_all_databases(shop: Any, seen: list[str]) -> None:
+    with rolled_back(), atomic("other"):
+        shop.add.enqueue(1)
+    with atomic():
+        with rolled_back("other"):
+            shop.add.enqueue(2)
+        with atomic("other"):
+            shop.add.enqueue(3)
+        assert seen == []
+    assert seen == ["READY", "RUNNING", "SUCCESSFUL"]
+
+
+def test_a_task_can_be_cancelled_only_after_the_commit(shop: Any, backend: Any) -> None:
+    with atomic():
+        result = shop.add.using(run_after=datetime(3000, 1, 1, tzinfo=UTC)).enqueue(1)
+        with pytest.raises(exceptions.TaskResultDoesNotExist):
+            backend.cancel(result.id)
+    assert backend.cancel(result.id)
+
+
+def test_a_task_runs_at_once_if_there_is_no_commit_to_wait_for(shop: Any, make: Any) -> None:
+    def check() -> None:
+        assert shop.add.enqueue(1).return_value == 1
+        assert shop.double.enqueue(1).return_value == 2
+
+    check()
+    run_in(test.TestCase, check)
+    run_in(test.TestCase, atomic(check))
+    with atomic():
+        on_commit(check)
+    make(ENQUEUE_ON_COMMIT=False)
+    atomic(check)()
+
+
+def test_the_context_is_complete(shop: Any) -> None:
+    result = shop.times.enqueue()
+    assert result.return_value == [result.enqueued_at.isoformat()] * 2
+    result = shop.own_id.enqueue()
+    assert result.return_value == result.id
+
+
+def test_an_error_is_the_outcome_of_the_task(shop: Any, make: Any, seen: list[str]) -> None:
+    make(RETRIES=3)
+    result = shop.fail.enqueue()
+    assert (seen, result.attempts) == (["READY", "RUNNING", "FAILED"], 1)
+    assert result.errors[0].exception_class is shop.OutOfStock
+    assert "in fail" in result.errors[0].traceback
+    assert shop.leave.enqueue().errors[0].exception_class is SystemExit
+    assert shop.value.enqueue("decimal").errors[0].exception_class is TypeError
