@@ -362,6 +362,48 @@ def test_a_replica_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
     assert outbox.databases() == ["default", "legacy"]
 
 
+def test_a_transaction_in_a_replica_does_not_count(
+    shop: Any, enqueued: Enqueued, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(connections.settings["other"]["TEST"], "MIRROR", "default")
+    # In the order of ATOMIC_REQUESTS.
+    with atomic("other"), atomic():
+        shop.add.enqueue(1)
+        assert (enqueued(), table().count()) == ([], 1)
+    with atomic("other"):
+        shop.add.enqueue(2)
+        assert enqueued() == [1, 2]
+
+
+@pytest.mark.parametrize(
+    ("atomic_in", "mirror", "routers", "hint"),
+    [
+        (["default"], None, [], None),
+        (["other"], None, [], None),
+        (["default", "other"], "default", [], None),
+        (["default", "other"], None, [], "MIRROR"),
+        (["default"], None, [OnlyOther()], "allow_migrate"),
+    ],
+)
+def test_check_warns_if_no_request_has_the_row_in_its_transaction(
+    make: Any,
+    monkeypatch: pytest.MonkeyPatch,
+    atomic_in: list[str],
+    mirror: str | None,
+    routers: list[object],
+    hint: str | None,
+) -> None:
+    monkeypatch.setitem(connections.settings["other"]["TEST"], "MIRROR", mirror)
+    for name in atomic_in:
+        monkeypatch.setitem(connections.settings[name], "ATOMIC_REQUESTS", True)
+    with override_settings(DATABASE_ROUTERS=routers):
+        make()
+        found = [(one.id, hint in one.hint) for one in checks.run_checks()]
+        assert found == ([("coterie.W006", True)] if hint else [])
+        make(ENQUEUE_ON_COMMIT=False)
+        assert checks.run_checks() == []
+
+
 def test_a_missing_migration(shop: Any, make: Any, enqueued: Enqueued) -> None:
     with override_settings(DATABASE_ROUTERS=[OnlyLegacy()]):
         with pytest.raises(ImproperlyConfigured, match=r"manage\.py migrate"):

@@ -14,6 +14,7 @@ from typing import Any
 import msgspec
 from django.conf import settings
 from django.core import checks
+from django.db import connections
 
 from coterie.api.jobs import HTTP_BODY_BYTES_MAX
 from coterie.api.limits import NAME_BYTES_MAX
@@ -50,6 +51,8 @@ def check_backends(**_: object) -> list[Any]:
             errors += _check_misplaced_options(backend.alias)
             try:
                 errors += _check(backend.config)
+                if backend.config.options.enqueue_on_commit:
+                    errors += _check_atomic_requests(backend.config)
             except InvalidOption as error:
                 errors.append(_error(1, error.where, error.problem, error.hint))
     return errors
@@ -80,6 +83,28 @@ def _check_table(config: Config, database: str) -> Iterator[Any]:
     elif stuck := outbox.describe_stuck(config, database):
         hint = "make sure that a worker is running, and read its log"
         yield checks.Warning(stuck, hint=hint, obj=where, id="coterie.W004")
+
+
+def _check_atomic_requests(config: Config) -> Iterator[Any]:
+    """Yield a warning if no request can write the row of a task inside its transaction."""
+    atomic = [
+        alias
+        for alias, database in connections.settings.items()
+        if database["ATOMIC_REQUESTS"] and not outbox.is_replica(alias)
+    ]
+    if len(atomic) > 1:
+        cause = "several databases"
+        hint = 'mark each replica with "TEST": {"MIRROR": "default"}, and set ATOMIC_REQUESTS for only one other database'
+    elif atomic and atomic[0] not in outbox.databases():
+        cause = "a database without the table coterie_outbox"
+        hint = 'allow the app "coterie" in this database, in allow_migrate of your router'
+    else:
+        return
+    problem = (
+        f"ATOMIC_REQUESTS is set for {cause} ({', '.join(atomic)}), so the tasks of a request are "
+        "written after its commit, and are lost if its process dies at that moment"
+    )
+    yield checks.Warning(problem, hint=hint, obj=f'TASKS["{config.alias}"]', id="coterie.W006")
 
 
 def _error(number: int, where: str, problem: str, hint: str) -> Any:

@@ -4,7 +4,7 @@ A task is a row in the caller's transaction, so it is committed or rolled back w
 commit, the same process puts the job and deletes the row. If it cannot, or dies, a worker does; see `relay.py`.
 
 One row cannot be part of two transactions. So if several databases have an open transaction, or the only one has no
-table, the row is written after the last commit.
+table, the row is written after the last commit. A transaction in a replica writes nothing, so it does not count.
 """
 
 from __future__ import annotations
@@ -87,6 +87,11 @@ def _model() -> Any:
     return apps.get_model("coterie", "OutboxTask")
 
 
+def is_replica(database: str) -> bool:
+    """Return whether the settings mark a database as a copy of another one. Django has no other sign of this."""
+    return bool(connections.settings[database]["TEST"]["MIRROR"])
+
+
 def databases() -> list[str]:
     """Return the databases in which the routers allow the table, without replicas.
 
@@ -98,7 +103,7 @@ def databases() -> list[str]:
         alias
         for alias, settings in connections.settings.items()
         if settings["ENGINE"] != "django.db.backends.dummy"
-        and not settings["TEST"]["MIRROR"]
+        and not is_replica(alias)
         and router.allow_migrate_model(alias, _model())
     ]
     main = router.db_for_write(_model())
@@ -194,11 +199,13 @@ def is_in_test_case() -> bool:
 
 
 def open_transactions() -> set[str]:
-    """Return the databases that will commit at the end of an `atomic` block of this thread."""
+    """Return the databases that will commit at the end of an `atomic` block of this thread, without replicas."""
     return {
         connection.alias
         for connection in connections.all(initialized_only=True)
-        if connection.in_atomic_block and connection.commit_on_exit
+        if connection.in_atomic_block
+        and connection.commit_on_exit
+        and not is_replica(connection.alias)
     }
 
 
