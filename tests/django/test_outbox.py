@@ -350,10 +350,59 @@ def test_routers_select_the_database(shop: Any, make: Any, enqueued: Enqueued) -
     with override_settings(DATABASE_ROUTERS=[OnlyOther()]):
         with crash():
             shop.add.enqueue(1)
-            atomic(shop.add.enqueue)(2)
+            atomic("legacy")(shop.add.enqueue)(2)
         assert (table().count(), table("other").count()) == (0, 2)
         make().relay.put_all()
     assert enqueued() == [1, 2]
+
+
+def test_the_database_for_writes_needs_no_table_if_the_routers_put_it_elsewhere(
+    shop: Any, make: Any, enqueued: Enqueued
+) -> None:
+    with override_settings(DATABASE_ROUTERS=[OnlyOther(), OnlyLegacy()]):
+        with crash():
+            shop.add.enqueue(1)
+            atomic("legacy")(shop.add.enqueue)(2)
+        assert table("other").count() == 2
+        assert checks.run_checks(databases=["legacy"]) == []
+        make().relay.put_all()
+    assert enqueued() == [1, 2]
+
+
+class InTenant:
+    """The router of django-tenants in the schema of a tenant, for an app in SHARED_APPS."""
+
+    def allow_migrate(self, *_: object, **__: object) -> bool:
+        return False
+
+
+def test_the_database_for_writes_always_counts(shop: Any, make: Any, enqueued: Enqueued) -> None:
+    with override_settings(DATABASE_ROUTERS=[InTenant()]):
+        with crash(), atomic():
+            result = shop.add.enqueue(1)
+            assert table().count() == 1
+        result.refresh()
+        shop.add.enqueue(2)
+        make().relay.put_all()
+    assert enqueued() == [2, 1]
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_wrong"),
+    [
+        ({"SHARED_APPS": ["coterie.django"], "TENANT_APPS": ["shop"]}, False),
+        ({"TENANT_APPS": ["coterie.django"]}, True),
+        ({"TENANT_APPS": ["coterie.django.apps.CoterieConfig"]}, True),
+        ({"TENANT_TYPES": {"public": {"APPS": ["coterie.django"]}, "shop": {"APPS": []}}}, False),
+        ({"TENANT_TYPES": {"shop": {"APPS": ["coterie.django"]}}}, True),
+    ],
+)
+def test_check_warns_of_the_app_in_the_schemas_of_tenants(
+    make: Any, settings: dict[str, object], is_wrong: bool
+) -> None:
+    make()
+    with override_settings(**settings):
+        assert [one.id for one in checks.run_checks()] == ["coterie.W007"] * is_wrong
 
 
 @pytest.mark.usefixtures("shop")
@@ -406,8 +455,10 @@ def test_check_warns_if_no_request_has_the_row_in_its_transaction(
 
 def test_a_missing_migration(shop: Any, make: Any, enqueued: Enqueued) -> None:
     with override_settings(DATABASE_ROUTERS=[OnlyLegacy()]):
-        with pytest.raises(ImproperlyConfigured, match=r"manage\.py migrate"):
-            shop.add.enqueue(1)
+        with atomic("legacy"):
+            with pytest.raises(ImproperlyConfigured, match=r"manage\.py migrate"):
+                shop.add.enqueue(1)
+            assert not connections["legacy"].needs_rollback
         (warning,) = checks.run_checks(databases=["legacy"])
         assert (warning.id, warning.is_serious()) == ("coterie.W003", False)
         make(ENQUEUE_ON_COMMIT=False)

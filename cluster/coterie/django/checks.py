@@ -53,6 +53,7 @@ def check_backends(**_: object) -> list[Any]:
                 errors += _check(backend.config)
                 if backend.config.options.enqueue_on_commit:
                     errors += _check_atomic_requests(backend.config)
+                    errors += _check_tenant_apps(backend.config)
             except InvalidOption as error:
                 errors.append(_error(1, error.where, error.problem, error.hint))
     return errors
@@ -60,8 +61,8 @@ def check_backends(**_: object) -> list[Any]:
 
 def check_outbox(databases: Sequence[str] | None = None, **_: object) -> list[Any]:
     """Return warnings about the outbox in the databases of `check --database`."""
-    # `migrate` runs these checks before it creates the table. An error would even stop it.
-    if not databases or sys.argv[1:2] == ["migrate"]:
+    # `migrate`, also that of django-tenants, runs these checks before it creates the table. An error would even stop it.
+    if not databases or sys.argv[1:2] in (["migrate"], ["migrate_schemas"]):
         return []
     warnings: list[Any] = []
     for backend in tasks.task_backends.all():
@@ -71,12 +72,15 @@ def check_outbox(databases: Sequence[str] | None = None, **_: object) -> list[An
                 for database in outbox.databases():
                     if database in databases:
                         warnings += _check_table(backend.config, database)
+                        warnings += _check_tenant_tables(backend.config, database)
     return warnings
 
 
 def _check_table(config: Config, database: str) -> Iterator[Any]:
     where = f'TASKS["{config.alias}"]'
     if not outbox.has_table(database):
+        if not outbox.needs_table(database):
+            return
         problem = f'the table coterie_outbox is missing in the database "{database}"'
         hint = f'run "manage.py migrate --database {database}"'
         yield checks.Warning(problem, hint=hint, obj=where, id="coterie.W003")
@@ -94,8 +98,8 @@ def _check_atomic_requests(config: Config) -> Iterator[Any]:
     ]
     if len(atomic) > 1:
         cause = "several databases"
-        hint = 'mark each replica with "TEST": {"MIRROR": "default"}, and set ATOMIC_REQUESTS for only one other database'
-    elif atomic and atomic[0] not in outbox.databases():
+        hint = 'mark each replica with "TEST": {"MIRROR": "default"}; among the other databases, set ATOMIC_REQUESTS for only one'
+    elif atomic and not outbox.needs_table(atomic[0]):
         cause = "a database without the table coterie_outbox"
         hint = 'allow the app "coterie" in this database, in allow_migrate of your router'
     else:
@@ -105,6 +109,41 @@ def _check_atomic_requests(config: Config) -> Iterator[Any]:
         "written after its commit, and are lost if its process dies at that moment"
     )
     yield checks.Warning(problem, hint=hint, obj=f'TASKS["{config.alias}"]', id="coterie.W006")
+
+
+def _check_tenant_apps(config: Config) -> Iterator[Any]:
+    """Yield a warning if django-tenants creates the table in the schema of each tenant."""
+    public = getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
+    names = [*getattr(settings, "TENANT_APPS", ())]
+    for kind, options in getattr(settings, "TENANT_TYPES", {}).items():
+        if kind != public:
+            names += options.get("APPS", ())
+    if {"coterie.django", "coterie.django.apps.CoterieConfig"} & set(names):
+        yield _in_tenants(config, '"coterie.django" is an app of the tenants')
+
+
+def _check_tenant_tables(config: Config, database: str) -> Iterator[Any]:
+    """Yield a warning if a tenant has the table. It stays after a change of the settings, and hides the shared one."""
+    connection = connections[database]
+    # Only the database backend of django-tenants has this attribute.
+    if not hasattr(connection, "schema_name"):
+        return
+    query = "SELECT min(schemaname) FROM pg_tables WHERE tablename = 'coterie_outbox' AND schemaname != %s"
+    with connection.cursor() as cursor:
+        cursor.execute(query, [getattr(settings, "PUBLIC_SCHEMA_NAME", "public")])
+        (schema,) = cursor.fetchone()
+    if schema is not None:
+        yield _in_tenants(config, f'the schema "{schema}" has a table coterie_outbox')
+
+
+def _in_tenants(config: Config, cause: str) -> Any:
+    return checks.Warning(
+        f"{cause}, so the tasks of an outage stay where no worker looks for them",
+        hint='run "manage.py migrate_schemas coterie zero" while "coterie.django" is in TENANT_APPS; '
+        'then list it only in SHARED_APPS, and run "manage.py migrate_schemas"',
+        obj=f'TASKS["{config.alias}"]',
+        id="coterie.W007",
+    )
 
 
 def _error(number: int, where: str, problem: str, hint: str) -> Any:

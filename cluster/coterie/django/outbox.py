@@ -92,34 +92,58 @@ def is_replica(database: str) -> bool:
     return bool(connections.settings[database]["TEST"]["MIRROR"])
 
 
+def is_allowed(database: str) -> bool:
+    """Return whether the routers let `migrate` create the table in a database."""
+    return bool(router.allow_migrate_model(database, _model()))
+
+
 def databases() -> list[str]:
-    """Return the databases in which the routers allow the table, without replicas.
+    """Return the databases that may have the table, without replicas.
 
     The first one is the *main* database, which has the rows that are written outside of a transaction.
     """
     if not apps.is_installed("coterie.django"):
         return []
-    allowed = [
+    # In the schema of a tenant, django-tenants allows no shared table. So the database for writes always counts.
+    for_write = router.db_for_write(_model())
+    found = [
         alias
         for alias, settings in connections.settings.items()
         if settings["ENGINE"] != "django.db.backends.dummy"
         and not is_replica(alias)
-        and router.allow_migrate_model(alias, _model())
+        and (alias == for_write or is_allowed(alias))
     ]
-    main = router.db_for_write(_model())
-    return sorted(allowed, key=lambda alias: alias != main)
+    if len(found) == 1:
+        # With several types of tenants, the router of django-tenants raises inside `schema_context`.
+        return found
+    return sorted(found, key=lambda alias: (not is_allowed(alias), alias != for_write))
+
+
+def needs_table(database: str) -> bool:
+    """Return whether a database should have the table: it is the main one, or the routers allow the table in it."""
+    found = databases()
+    return database in found and (database == found[0] or is_allowed(database))
 
 
 def has_table(database: str) -> bool:
     """Return whether a database is migrated. A query that fails would break the caller's transaction."""
     if database not in _WITH_TABLE and ("table", database) not in PAUSES:
         try:
-            if "coterie_outbox" in connections[database].introspection.table_names():
+            if _finds_table(connections[database]):
                 _WITH_TABLE.add(database)
         finally:
             if database not in _WITH_TABLE and database != databases()[0]:
                 PAUSES.add(("table", database), NO_TABLE_MS)
     return database in _WITH_TABLE
+
+
+def _finds_table(connection: Any) -> bool:
+    if connection.vendor != "postgresql":
+        return "coterie_outbox" in connection.introspection.table_names()
+    # django-tenants lists only the tables of the current schema, but a query also finds the shared ones.
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT to_regclass('coterie_outbox') IS NOT NULL")
+        return bool(cursor.fetchone()[0])
 
 
 def rows_of(config: Config, database: str) -> Any:
