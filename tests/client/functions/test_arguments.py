@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import enum
+from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
-from datetime import UTC, date, datetime, timedelta
+from dataclasses import dataclass, field
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal, NamedTuple, TypedDict
 from uuid import UUID, uuid4
 from zoneinfo import ZoneInfo
 
+import attrs
 import msgspec
 import pytest
 
@@ -23,6 +25,8 @@ if TYPE_CHECKING:
 
 ID = UUID(int=7)
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC)
+# In the repeated hour, a time is not equal to any time of another zone.
+REPEATED = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
 UNANNOTATED = object()
 
 
@@ -30,8 +34,106 @@ class Size(enum.Enum):
     SMALL = "small"
 
 
+class Level(enum.Enum):
+    LOW = 1
+
+
+class Stars(enum.IntEnum):
+    ONE = 1
+
+
+class Mode(enum.Flag):
+    READ = 1
+    WRITE = 2
+
+
+class Status(enum.StrEnum):
+    """Like the `TextChoices` of Django."""
+
+    PAID = "paid"
+
+
 class Html(str):
     __slots__ = ()
+
+
+class Float64(float):
+    """Like that of NumPy."""
+
+
+class Point(NamedTuple):
+    x: int
+    label: Any = None
+
+
+class Tree(TypedDict):
+    status: str
+    children: list[Tree]
+
+
+@dataclass
+class Review:
+    stars: int
+    extra: dict[str, Any] = field(default_factory=dict)
+
+
+@dataclass(unsafe_hash=True)
+class Cents:
+    amount: float
+
+    def __post_init__(self) -> None:
+        self.amount *= 100
+
+
+@attrs.define
+class AttrsCents:
+    amount: int
+
+    def __attrs_post_init__(self) -> None:
+        self.amount *= 100
+
+
+@attrs.define
+class Converted:
+    """msgspec does not call the converters of attrs, so a worker does not repeat them."""
+
+    amount: int = attrs.field(converter=lambda amount: amount * 100)
+    note: Any = None
+
+
+class Route(msgspec.Struct):
+    stops: list[str]
+
+    def __post_init__(self) -> None:
+        self.stops = [*self.stops, "home"]
+
+
+@dataclass
+class Tags:
+    names: Any
+
+    def __post_init__(self) -> None:
+        self.names = self.names.split()
+
+
+@dataclass
+class Address:
+    """Its conversion does no harm if it is repeated."""
+
+    email: str
+    domain: str = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.email = self.email.lower()
+        self.domain = self.email.partition("@")[2]
+
+
+@dataclass
+class Stamped:
+    id: UUID = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.id = uuid4()
 
 
 @dataclass
@@ -78,6 +180,16 @@ def arrival_of(kind: object, value: object) -> object:
         (tuple[int, str], (1, "a")),
         (dict[int, list[Line]], {1: [Line(ID, Decimal("1.50"))]}),
         (UNANNOTATED, {"a": [1, 2.5, None, True, "é"]}),
+        (time, time(12, 30, tzinfo=UTC)),
+        (Decimal, Decimal("NaN")),
+        (Level, Level.LOW),
+        (Mode, Mode.READ | Mode.WRITE),
+        (dict[Stars, Any], {Stars.ONE: 1}),
+        (frozenset[UUID], frozenset({ID})),
+        (set, {1, 2}),
+        (Point, Point(1, "a")),
+        (Address, Address("Ann@Example.com")),
+        (Converted, Converted(1)),
     ],
 )
 def test_a_value_arrives_as_it_was_put(kind: object, value: object) -> None:
@@ -85,13 +197,37 @@ def test_a_value_arrives_as_it_was_put(kind: object, value: object) -> None:
 
 
 @pytest.mark.usefixtures("coterie")
-def test_values_that_fit_their_annotation_may_change_their_class() -> None:
-    assert arrival_of(Sequence[int], (1, 2)) == [1, 2]
-    assert arrival_of(str, Html("<b>")) == "<b>"
-    assert arrival_of(float, 1) == 1
-    # In the repeated hour, a time is not equal to any time of another zone.
-    repeated = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
-    assert arrival_of(datetime, repeated) == repeated.astimezone(UTC)
+@pytest.mark.parametrize(
+    ("kind", "value", "arrived"),
+    [
+        # An equal value of a similar class.
+        (Sequence[int], (1, 2), [1, 2]),
+        (UNANNOTATED, (1, Html("<b>"), Float64(0.5), Counter("a")), [1, "<b>", 0.5, {"a": 1}]),
+        (str, Html("<b>"), "<b>"),
+        (float, 1, 1.0),
+        (set[int], [1, 1], {1}),
+        (datetime, REPEATED, datetime.fromisoformat("2026-10-25T02:30+01:00")),
+        (set[datetime], {REPEATED}, {datetime.fromisoformat("2026-10-25T02:30+01:00")}),
+        # The annotation asks for the plain value.
+        (str | None, Status.PAID, "paid"),
+        (dict[str, list[int]], {Status.PAID: [Stars.ONE]}, {"paid": [1]}),
+        (Review, Review(Stars.ONE), Review(1)),
+        (Tree, {"status": Status.PAID, "children": []}, {"status": "paid", "children": []}),
+        (tuple[int, str], Point(1, "a"), (1, "a")),
+        # The annotation converts a JSON value, as for a job from another language.
+        (set[UUID], {ID.hex}, {ID}),
+        (Decimal, 0.1, Decimal("0.1")),
+        (Level, 1, Level.LOW),
+        (dict[int, str], {"1": "a"}, {1: "a"}),
+        (Point, (1,), Point(1)),
+        (Line, {"item": ID, "price": "1.50"}, Line(ID, Decimal("1.50"))),
+        (Cents, {"amount": 1.5}, Cents(1.5)),
+    ],
+)
+def test_a_value_that_fits_its_annotation_may_change_its_class(
+    kind: object, value: object, arrived: object
+) -> None:
+    assert repr(arrival_of(kind, value)) == repr(arrived)
 
 
 @pytest.mark.parametrize(
@@ -114,6 +250,34 @@ def test_values_that_fit_their_annotation_may_change_their_class() -> None:
         (float | None, float("nan"), "would get None"),
         (Line, GiftLine(ID, Decimal(1), greeting="for Ann"), 'unknown field "greeting"'),
         (Line, Line(ID, Decimal(1), note=NOON), "would get"),
+        (UNANNOTATED, Level.LOW, "would get 1 instead of <Level.LOW: 1>; annotate"),
+        (UNANNOTATED, Stars.ONE, "would get 1 "),
+        (UNANNOTATED, Mode.READ, "would get 1 "),
+        (UNANNOTATED, Status.PAID, "would get 'paid'"),
+        (UNANNOTATED, Point(1), r"would get \[1, None\]"),
+        (object, Stars.ONE, "would get 1 "),
+        (int, Level.LOW, "would get 1 "),
+        (Level, Stars.ONE, "would get <Level"),
+        (list | None, [[Stars.ONE]], "would get 1 "),
+        (dict, {Status.PAID: 1}, "would get 'paid'"),
+        (dict[str, Any], {"status": Status.PAID}, "would get 'paid'"),
+        (set, {ID}, "would get '0000"),
+        (set, [ID], "would get '0000"),
+        (frozenset[Any], frozenset({2, Stars.ONE}), "would get 1 "),
+        (set[str], {ID}, "would get '0000"),
+        (Review, Review(1, {"stars": Stars.ONE}), "would get 1 "),
+        (Line, {"item": ID, "price": 1, "note": ID}, "would get '0000"),
+        (Point, Point(1, Stars.ONE), "would get 1 "),
+        (Point, (1, ID), "would get '0000"),
+        (Converted, Converted(1, Decimal(1)), "would get '1'"),
+        # A worker creates the object again.
+        (Cents, Cents(1.5), "would get 15000.0 instead of 150.0; .*__post_init__"),
+        (Cents, Cents(1), "would get 10000.0 instead of 100; .*__post_init__"),
+        (set[Cents], {Cents(1.0), Cents(100.0)}, "__post_init__"),
+        (dict[str, AttrsCents], {"a": AttrsCents(1)}, "would get 10000 "),
+        (Route, Route([]), "would get .*'home', 'home'.*__post_init__"),
+        (Stamped, Stamped(), "would get UUID"),
+        (Tags, Tags("a b"), "AttributeError.*split"),
     ],
 )
 def test_a_wrong_value_is_refused(
@@ -160,6 +324,35 @@ def test_the_unset_fields_of_a_model_stay_unset() -> None:
     assert arrival_of(Event, event := Event()) == event
     with pytest.raises(TypeError, match='unknown field "phone"'):
         arrival_of(Patch, {"parts": [{"phone": "1"}]})
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("coterie")
+def test_the_fields_of_a_model_have_the_same_rule() -> None:
+    from pydantic import BaseModel, PrivateAttr, field_validator
+
+    class Payment(BaseModel, extra="allow"):
+        at: datetime = NOON
+        cents: int = 0
+        note: Any = None
+        # msgspec does not support this union.
+        payer: Review | Line | None = None
+        _session: str = PrivateAttr("")
+
+        @field_validator("cents")
+        @classmethod
+        def from_euros(cls, euros: int) -> int:
+            return euros * 100
+
+    assert arrival_of(Payment, {"cents": 1}) == Payment(cents=1)
+    assert arrival_of(Payment, Payment(payer=Review(1))) == Payment(payer=Review(1))
+    arrived: Any = arrival_of(Payment, Payment(at=REPEATED))
+    assert arrived.at == REPEATED.astimezone(UTC)
+    private = Payment()
+    private._session = "abc"
+    for value in (Payment(cents=1), Payment(note=Stars.ONE), Payment(more=Stars.ONE), private):
+        with pytest.raises(TypeError, match="would get"):
+            arrival_of(Payment, value)
 
 
 def test_the_body_has_the_given_arguments_by_name(coterie: VirtualCluster) -> None:

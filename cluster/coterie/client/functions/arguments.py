@@ -2,6 +2,9 @@
 
 msgspec converts each value by the annotation of its parameter. A put decodes its own body as a worker will, so a wrong
 argument is an error in the caller, and not a job that no worker can run.
+
+A put also compares what it has decoded with what it was given, part by part. Each part must arrive as an equal value,
+unless it is a JSON value that its annotation converts, such as text for a UUID.
 """
 
 from __future__ import annotations
@@ -10,17 +13,22 @@ import inspect
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from functools import cached_property
-from itertools import starmap
+from datetime import datetime
+from decimal import Decimal
+from enum import Enum
+from functools import cache, cached_property
+from itertools import repeat, starmap
 from pathlib import PurePath
 from types import SimpleNamespace
 from typing import Any
 
 import msgspec
+from msgspec import inspect as types
 
 from coterie.api.schema.converting import prepare
 
 _MEMBERS = msgspec.json.Decoder(dict[str, msgspec.Raw])
+_SCALARS = frozenset({str, int, float, bool, type(None)})
 
 
 class Arguments:
@@ -66,12 +74,9 @@ class Arguments:
                 text = msgspec.json.encode(value, enc_hook=_encode_other)
             except (TypeError, ValueError) as error:
                 raise self._invalid(name, error) from None
-            if _is_changed(value, arrived := self._decode(name, text)):
-                raise self._invalid(
-                    name,
-                    f"the worker would get {arrived!r:.100} instead of {value!r:.100}; "
-                    "annotate the parameter with its exact type, or pass JSON values",
-                )
+            arrived = self._decode(name, text)
+            if change := _first_change(value, arrived, self._precise[self._parameter_of(name)]):
+                raise self._invalid(name, _describe(*change))
             body[name] = msgspec.json.decode(text)
         return body
 
@@ -98,10 +103,16 @@ class Arguments:
         return {**values, **others}
 
     def _decode(self, name: str, text: bytes | msgspec.Raw) -> object:
+        decoder = self._decoders[self._parameter_of(name)]
         try:
-            value = self._decoders[name if name in self._decoders else self._others].decode(text)
+            value = decoder.decode(text)
         except msgspec.ValidationError as error:
             raise self._invalid(name, error) from None
+        except Exception as error:
+            # For example, `__post_init__` fails on a field that it has already converted.
+            raise self._invalid(
+                name, f"its class cannot be created from JSON: {error!r}"
+            ) from error
         # Classes ignore unknown members, so an old worker would run the job without a new field.
         if b"{" in bytes(text) and (
             lost := _lost_member(msgspec.json.decode(text), json_of(value))
@@ -109,8 +120,15 @@ class Arguments:
             raise self._invalid(name, f'unknown field "{lost}"')
         return value
 
+    def _parameter_of(self, name: str) -> str:
+        return name if name in self._decoders else self._others
+
     def _invalid(self, name: str, problem: object) -> TypeError:
         return TypeError(f'{self._name}: invalid argument "{name}": {problem}')
+
+    @cached_property
+    def _precise(self) -> dict[str, bool]:
+        return {name: _is_precise(decoder.type) for name, decoder in self._decoders.items()}
 
     @cached_property
     def _decoders(self) -> dict[str, msgspec.json.Decoder[Any]]:
@@ -199,30 +217,148 @@ def _decode_other(kind: Any, value: Any) -> object:
     return value
 
 
-def _is_changed(sent: Any, arrived: Any) -> bool:
-    """Return whether JSON has silently changed a value, such as a UUID without an annotation into text.
+# The comparison of an argument with the value that a worker would get.
 
-    Not `!=`, which is also true for a tuple that arrives as a list, and for a time in the repeated hour of autumn.
+
+def _first_change(sent: Any, arrived: Any, is_precise: bool) -> tuple[Any, Any] | None:
+    """Return the first part of a value that has changed, and what it has become.
+
+    Args:
+        is_precise: the annotation of the nearest parameter or field has no `Any`.
     """
-    if _is_model(type(arrived)):
-        # A secret arrives as asterisks.
-        return _is_model(type(sent)) and bool(sent != arrived)
-    if fields := getattr(arrived, "__dataclass_fields__", None):
-        if isinstance(sent, Mapping):
-            return False
-        return type(sent) is not type(arrived) or any(
-            _is_changed(getattr(sent, name, None), getattr(arrived, name, None)) for name in fields
+    kind = type(sent)
+    if kind is type(arrived):
+        if kind in _SCALARS:
+            return None if sent == arrived else (sent, arrived)
+    elif not is_precise and (isinstance(sent, Enum) or hasattr(kind, "_fields")):
+        # An IntEnum equals its number, and a named tuple has the same items as a list. But the function
+        # would miss their attributes, unless its annotation asks for the plain value.
+        return sent, arrived
+    if (parts := _parts(sent, arrived, is_precise)) is None:
+        return (sent, arrived) if _is_changed(sent, arrived) else None
+    return next(filter(None, starmap(_first_change, parts)), None)
+
+
+def _is_changed(sent: Any, arrived: Any) -> bool:
+    """Return whether a value without parts is neither equal, nor a JSON value that its annotation has converted."""
+    if isinstance(arrived, msgspec.Raw) or sent == arrived:
+        return False
+    if isinstance(sent, datetime | Decimal) and isinstance(sent, type(arrived)):
+        # NaN is not equal to itself, and a time in the repeated hour of autumn to no time of another zone.
+        return str(sent) != str(arrived)
+    if isinstance(sent, Enum):
+        return True
+    if isinstance(sent, str):
+        # Text can stand for a UUID or a date. But for bytes, it would be read as base64.
+        return isinstance(arrived, str | bytes | bytearray | memoryview | None)
+    if isinstance(sent, float) and isinstance(arrived, Decimal):
+        return sent != float(arrived)
+    # A number can stand for the member of an enum.
+    return not (isinstance(sent, int) and isinstance(arrived, Enum))
+
+
+def _parts(sent: Any, arrived: Any, is_precise: bool) -> Iterable[tuple[Any, Any, bool]] | None:
+    """Return the arguments of `_first_change` for each field or item, or None if the values do not have the same parts."""
+    if isinstance(arrived, dict) and isinstance(sent, dict) and len(sent) == len(arrived):
+        # A class may reorder the keys. One that was converted, such as "1" into 1, is found by its position.
+        keys = {key: key for key in arrived}
+        pairs = zip(sent, map(keys.get, sent, arrived), strict=True)
+        return (
+            part
+            for old, new in pairs
+            for part in ((old, new, is_precise), (sent[old], arrived[new], is_precise))
         )
-    if isinstance(arrived, dict):
-        if not isinstance(sent, Mapping):
+    kind: Any = type(arrived)
+    if (fields := _fields_of(kind)) is not None:
+        return _field_parts(sent, arrived, fields)
+    if isinstance(arrived, list | tuple) and isinstance(sent, list | tuple):
+        return zip(sent, arrived, repeat(is_precise)) if len(sent) == len(arrived) else None
+    if isinstance(arrived, set | frozenset) and isinstance(sent, set | frozenset | list | tuple):
+        items = {each: each for each in arrived}
+        return ((each, _counterpart(each, items, is_precise), is_precise) for each in sent)
+    return None
+
+
+def _field_parts(
+    sent: Any, arrived: Any, fields: Mapping[str, bool]
+) -> Iterable[tuple[Any, Any, bool]] | None:
+    """Do the same as `_parts`, for a value that has arrived as an object with fields."""
+    if type(sent) is type(arrived):
+        return [
+            (getattr(sent, name, None), getattr(arrived, name, None), is_precise)
+            for name, is_precise in fields.items()
+        ]
+    if isinstance(sent, list | tuple) and isinstance(arrived, tuple):
+        sent = dict(zip(fields, sent, strict=False))
+    if isinstance(sent, dict):
+        # A dict for a dataclass is converted only once, so the class may change its JSON values as it likes.
+        return [
+            (value, getattr(arrived, name, None), fields[name])
+            for name, value in sent.items()
+            if name in fields and repr(value) != repr(json_of(value))
+        ]
+    # Some classes are a list or a single value in JSON, such as a `RootModel` of pydantic.
+    return [] if isinstance(sent, list | tuple | str | int | float) else None
+
+
+def _counterpart(sent: Any, items: Mapping[Any, Any], is_precise: bool) -> Any:
+    """Return the item of a set that an item has become, or else any item."""
+    with suppress(KeyError, TypeError):
+        return items[sent]
+    unchanged = (each for each in items if not _first_change(sent, each, is_precise))
+    return next(unchanged, next(iter(items), None))
+
+
+@cache
+def _fields_of(kind: Any) -> dict[str, bool] | None:
+    """Return the fields of a class, such as a dataclass, and whether each annotation is precise."""
+    if _is_model(kind):
+        fields = {name: _is_precise(each.annotation) for name, each in kind.model_fields.items()}
+        return fields | {"__pydantic_extra__": False, "__pydantic_private__": False}
+    info = _info_of(kind)
+    if isinstance(info, types.DataclassType | types.StructType | types.NamedTupleType):
+        return {each.name: not _has_any(each.type) for each in info.fields}
+    return None
+
+
+def _is_precise(annotation: Any) -> bool:
+    return not _has_any(_info_of(annotation))
+
+
+def _info_of(annotation: Any) -> types.Type | None:
+    """Return msgspec's description of an annotation, or None for one that only pydantic supports."""
+    try:
+        prepare(annotation)
+        return types.type_info(annotation)
+    except (NameError, TypeError):
+        return None
+
+
+def _has_any(info: types.Type | None, outer: tuple[type, ...] = ()) -> bool:
+    """Return whether a type leaves a part open, as `list` and `dict[str, Any]` do. The fields of a class do not count."""
+    parts: Iterable[types.Type] = ()
+    match info:
+        case types.AnyType():
             return True
-        return _is_changed([*sent.items()], [*arrived.items()])
-    if isinstance(arrived, list | tuple):
-        return not isinstance(sent, list | tuple) or any(map(_is_changed, sent, arrived))
-    if arrived is None:
-        # Such as a number that is not finite.
-        return sent is not None
-    if isinstance(arrived, bytes):
-        # Text is read as base64.
-        return isinstance(sent, str)
-    return isinstance(arrived, str) and not isinstance(sent, str)
+        case types.CustomType():
+            return info.cls is object
+        case types.Metadata(type=part) | types.CollectionType(item_type=part):
+            parts = [part]
+        case types.UnionType(types=parts) | types.TupleType(item_types=parts):
+            pass
+        case types.DictType():
+            parts = [info.key_type, info.value_type]
+        case types.TypedDictType() if info.cls not in outer:
+            parts, outer = [each.type for each in info.fields], (*outer, info.cls)
+    return any(_has_any(each, outer) for each in parts)
+
+
+def _describe(sent: object, arrived: object) -> str:
+    """Return the error for a part that has changed."""
+    advice = "annotate the parameter or the field with its exact type, or pass JSON values"
+    if type(sent) is type(arrived) or {type(sent), type(arrived)} <= {int, float, Decimal}:
+        advice = (
+            "a worker creates each object again from its JSON, so its class must keep the values of its "
+            "fields; move a conversion in __post_init__ or in a validator to a class method"
+        )
+    return f"the worker would get {arrived!r:.100} instead of {sent!r:.100}; {advice}"
