@@ -246,6 +246,33 @@ def test_a_worker_creates_what_is_missing_and_cannot_undo_a_deployment(make: Any
     assert 'Created schedule "often"' in apply()
 
 
+def test_a_worker_warns_of_the_last_schedules_and_limits(
+    make: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    make(**OLD)
+    apply()
+    make()
+    call_command("coterie_worker", batch=True, threads=True, stdout=io.StringIO())
+    items = ['group limit "default"', 'rate "default"', 'rate "mail"']
+    assert caplog.messages == [
+        f"{item} is no longer in the code, but still in the cluster; "
+        "if this code is the newest, run manage.py coterie_apply to remove it"
+        for item in (*items, 'schedule "nightly"', 'schedule "often"')
+    ]
+
+
+def test_a_batch_waits_out_an_outage_before_it_looks_into_the_outbox(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    backend = make()
+    coterie.fail_next("forbidden", on="/jobs")
+    result = shop.add.enqueue(1)
+    assert backend.client.tube("shop/default").show().total_jobs == 0
+    coterie.fail_next("internal", times=2)
+    call_command("coterie_worker", batch=True, threads=True, stdout=io.StringIO())
+    assert backend.get_result(result.id).status == "SUCCESSFUL"
+
+
 def test_a_schedule_has_the_time_zone_and_the_options_of_the_project(
     make: Any, coterie: VirtualCluster
 ) -> None:

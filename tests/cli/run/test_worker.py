@@ -105,7 +105,7 @@ async def test_a_wrong_target(words: str, text: str) -> None:
 async def test_a_signal_stops_a_worker_that_waits_for_its_cluster() -> None:
     async with coterie("worker", "shop:app", "--endpoints", "127.0.0.1:1") as process:
         assert process.stderr is not None
-        await process.stderr.readuntil(b"cannot create the declared schedules")
+        await process.stderr.readuntil(b"cannot reach the cluster")
         process.terminate()
         code, _, errors = await rest_of(process)
     assert (code, "Traceback" in errors) == (0, False), errors

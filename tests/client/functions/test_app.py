@@ -8,8 +8,9 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
@@ -19,8 +20,8 @@ from typing import Any
 
 import pytest
 
-from coterie import App, AsyncJob, Job
-from coterie.client.functions.app import declarations_of
+from coterie import App, AsyncJob, Client, Job
+from coterie.client.functions.app import declarations_of, redirect_apps
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import Connection
 from coterie.client.sync.mixins import inner_of
@@ -460,6 +461,9 @@ def test_a_newer_worker_runs_the_jobs_that_have_waited(
     assert done == [*range(30)]
 
 
+ADVICE = "; if this code is the newest, run coterie schedules apply to "
+
+
 def version(**schedules: dict[str, Any]) -> App:
     app = App("shop")
     for name, options in schedules.items():
@@ -494,13 +498,69 @@ def test_an_old_worker_reverts_nothing(caplog: pytest.LogCaptureFixture) -> None
     burst(old)
     assert apply(old) == {}
     burst(new)
-    assert 'schedule "report" differs' in caplog.text
-    assert "coterie schedules apply" in caplog.text
+    assert caplog.messages == [
+        f'schedule "obsolete" is no longer in the code, but still in the cluster{ADVICE}remove it',
+        f'schedule "report" is changed in the code, but not in the cluster{ADVICE}change it',
+    ]
     assert apply(new) == {"report": "change", "obsolete": "remove"}
     burst(old)
+    assert f'schedule "obsolete" is missing in the cluster{ADVICE}create it' in caplog.messages
     assert apply(new) == {}
     names = [each.name for each in new.client.schedules()]
     assert names == ["shop.schedules/added", "shop.schedules/report", "shop/by hand"]
+
+
+def test_a_worker_warns_of_the_last_schedule_too(
+    coterie: VirtualCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    old, new = version(report={"cron": "@daily"}), version(report={})
+    burst(new)
+    burst(old)
+    assert caplog.messages == []
+    # It has nothing to create, so it does not wait for a deployment.
+    with coterie.client().lock("shop.schedules"):
+        burst(new)
+    assert caplog.messages == [
+        f'schedule "report" is no longer in the code, but still in the cluster{ADVICE}remove it'
+    ]
+
+
+@pytest.mark.parametrize("options", [{}, {"cron": "@daily"}])
+def test_an_outage_at_the_start_is_waited_out_and_logged_once(
+    coterie: VirtualCluster, caplog: pytest.LogCaptureFixture, options: dict[str, Any]
+) -> None:
+    app = version(report=options)
+    put = app.client.tube("shop").put({}, name="report", keep="1h")
+    coterie.fail_next("no_leader", times=2)
+    burst(app)
+    assert app.client.tube("shop").job(put.job).state == "done"
+    assert len(app.client.schedules()) == len(options)
+    outage, recovery = caplog.messages
+    assert "cannot reach the cluster" in outage
+    assert "accepts requests again" in recovery
+
+
+@pytest.mark.coterie_nodes(1)
+@pytest.mark.coterie_access(True)
+def test_a_worker_needs_further_rights_only_for_schedules(
+    coterie_fresh_cluster: ProcessCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = coterie_fresh_cluster
+    with using(cluster, "use jobs/shop"):
+        burst(version(report={}))
+        assert caplog.messages == []
+        burst(version(report={"cron": "@daily"}))
+    [warning] = caplog.messages
+    assert "cannot create the declared schedules" in warning
+
+
+@contextmanager
+def using(cluster: ProcessCluster, right: str) -> Iterator[None]:
+    """Within the block, let all apps have only this right."""
+    token = cluster.token(right)
+    with ExitStack() as clients:
+        with redirect_apps(lambda: clients.enter_context(Client(cluster.urls, token=token))):
+            yield
 
 
 @pytest.mark.parametrize(

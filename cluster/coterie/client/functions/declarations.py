@@ -7,7 +7,6 @@ as the ids of the tasks in a pool that has no workers.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
@@ -16,9 +15,13 @@ import msgspec
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
 from coterie.client.sync.client import Client
-from coterie.errors import CoterieError, Forbidden, PoolNotFound, Refused
+from coterie.errors import Forbidden, PoolNotFound, Refused
 
-RETRY_S = 1.0
+_DIFFERENCES = {
+    "create": "missing in the cluster",
+    "change": "changed in the code, but not in the cluster",
+    "remove": "no longer in the code, but still in the cluster",
+}
 
 
 class Item(NamedTuple):
@@ -78,21 +81,28 @@ class Declarations:
             return changes
 
     def create_missing(self) -> None:
-        """Create the items that do not exist, unless a deployment has removed them.
+        """Create the items that do not exist, unless a deployment has removed them. Warn of the remaining differences.
 
-        This waits for a cluster that cannot be reached. A refusal is only logged, because the token of a
-        worker may lack the rights.
+        A refusal is only logged, because the token of a worker may lack the rights.
+
+        Raises:
+            CoterieError: the cluster cannot serve a request now. Call this again.
         """
-        while self.declared:
-            try:
-                if self.changes():
-                    self._create_missing()
-                return
-            except CoterieError as error:
+        changes: dict[Item, str] = {}
+        try:
+            changes = self.changes()
+            if "create" in changes.values():
+                self._create_missing()
+                changes = self.changes()
+        except Refused as error:
+            if error.retryable:
+                raise
+            # A program that declares nothing only looks for leftovers. Its token need not allow that.
+            if self.declared:
                 LOG.warning("cannot create the declared schedules and limits: %s", error)
-                if isinstance(error, Refused) and not error.retryable:
-                    return
-            time.sleep(RETRY_S)
+        for item, change in changes.items():
+            text = "%s is %s; if this code is the newest, run %s to %s it"
+            LOG.warning(text, item, _DIFFERENCES[change], self._command, change)
 
     def read(self) -> dict[Item, Any]:
         """Return the items that the cluster has."""
@@ -114,8 +124,6 @@ class Declarations:
             removed = self._removed_items()
             for item, change in self.changes().items():
                 if change != "create" or str(item) in removed:
-                    text = "%s differs from its declaration; if this code is the newest, run %s"
-                    LOG.warning(text, item, self._command)
                     continue
                 try:
                     self.write(item)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from argparse import ArgumentParser
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.exiting import exit_soon
 from coterie.client.workers.reloading import is_reloaded, reload_on_changes
 from coterie.client.workers.service import GRACE
-from coterie.client.workers.worker import log_each_job
+from coterie.client.workers.worker import before_run, log_each_job
 from coterie.django.backend import CoterieBackend
 from coterie.django.declarations import BackendDeclarations
 from coterie.django.management.base import BackendCommand
@@ -83,21 +84,26 @@ class Command(BackendCommand):
             return
         worker = backend.worker(queues, options["concurrency"])
         worker.limit(max_tasks=options["max_tasks"], batch=options["batch"])
+        inner = inner_of(worker.job_worker)
         if not options["quiet"]:
-            log_each_job(inner_of(worker.job_worker))
+            log_each_job(inner)
         if self._called_from_command_line:
             worker_output.log_in_background()
         if not options["threads"]:
             self._use_children(worker.job_worker)
-        BackendDeclarations(backend.config, backend.client).create_missing()
+        # This also waits for the end of an outage.
+        before_run(inner, BackendDeclarations(backend.config, backend.client).create_missing)
         self.stdout.write(f"Running the tasks of: {', '.join(queues)}")
         self.stdout.flush()
         if options["batch"]:
             # The worker could end before the relay has looked.
-            backend.relay.put_all()
+            before_run(inner, backend.relay.put_all)
+        # Not earlier: a batch would miss the rows that the relay has claimed.
+        relaying = ExitStack()
+        before_run(inner, lambda: relaying.enter_context(backend.relay.running()))
         code = 1
         try:
-            with backend.relay.running():
+            with relaying:
                 worker.run(signals=True, grace=options["grace"])
             code = 0
         except RuntimeError as error:
