@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import signal
 from pathlib import Path
+from typing import Any
 
 import pytest
+from aiohttp import web
 
 from coterie import Client
 from tests.cli.machine import Shell
@@ -109,6 +111,21 @@ async def test_a_signal_stops_a_worker_that_waits_for_its_cluster() -> None:
         process.terminate()
         code, _, errors = await rest_of(process)
     assert (code, "Traceback" in errors) == (0, False), errors
+
+
+@pytest.mark.usefixtures("module")
+@pytest.mark.long  # The first attempt takes 10 s.
+@pytest.mark.parametrize("status", [200, 502])
+async def test_a_burst_of_a_handler_fails_at_another_server(
+    aiohttp_raw_server: Any, status: int
+) -> None:
+    async def respond(_: web.BaseRequest) -> web.Response:
+        return web.json_response({}, status=status)
+
+    url = f"http://127.0.0.1:{(await aiohttp_raw_server(respond)).port}"
+    code, _, errors = await finish("worker", "shop:hang", "--tube=a", "--burst", "--endpoints", url)
+    assert (code, f"no node has responded at {url}" in errors) == (4, True), errors
+    assert "Traceback" not in errors
 
 
 async def test_a_change_restarts_the_worker_also_after_an_error(shell: Shell, module: Path) -> None:

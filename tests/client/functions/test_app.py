@@ -19,14 +19,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from aiohttp import web
 
 from coterie import App, AsyncJob, Client, Job
 from coterie.client.functions.app import declarations_of, redirect_apps
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.retry import Policy
 from coterie.client.sync.mixins import inner_of
-from coterie.errors import DuplicateKey, Timeout
-from coterie.testing import ProcessCluster, VirtualCluster
+from coterie.errors import Definite, DuplicateKey, Timeout
+from coterie.testing import ProcessCluster, VirtualCluster, allow_endpoints
 from tests.docs.pages import ROOT
 from tests.polling import DEADLINE_S, until
 
@@ -318,6 +320,38 @@ async def test_a_burst_waits_for_the_rate(coterie: VirtualCluster) -> None:
         coterie.advance("61s")
         await until(running.done)
     assert tube.show().deletes == 2
+
+
+@pytest.mark.parametrize("options", [{}, {"cron": "@daily"}])
+@pytest.mark.parametrize(
+    "response", [None, (404, "Not found"), (502, ""), (200, "<html>"), (200, "{}")]
+)
+async def test_a_burst_fails_if_no_node_has_ever_responded(
+    aiohttp_raw_server: Any, options: dict[str, Any], response: tuple[int, str] | None
+) -> None:
+    async def respond(_: web.BaseRequest) -> web.Response:
+        assert response is not None
+        return web.Response(status=response[0], text=response[1])
+
+    ports = [1, 2] if response is None else [(await aiohttp_raw_server(respond)).port for _ in "ab"]
+    urls = [f"http://127.0.0.1:{port}" for port in ports]
+    with allow_endpoints(*urls), Client(urls, policy=Policy(attempts_max=2)) as client:
+        with redirect_apps(lambda: client), pytest.raises(Definite) as raised:
+            await asyncio.to_thread(burst, version(report=options))
+    assert f"no node has responded at {urls[0]}, {urls[1]}" in str(raised.value)
+
+
+async def test_another_worker_waits_for_its_first_response(
+    coterie: VirtualCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    app = App("shop")
+    app.job(nothing).put()
+    coterie.cut()
+    with ThreadPoolExecutor() as threads:
+        running = threads.submit(app.worker(max_jobs=1).run)
+        await until(lambda: "cannot reach the cluster" in caplog.text)
+        coterie.heal()
+        await asyncio.wrap_future(running)
 
 
 @pytest.mark.long  # The outage lasts for 8 s.

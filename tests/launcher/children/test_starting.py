@@ -7,6 +7,7 @@ import signal
 
 import pytest
 
+from coterie.client.rpc.environment import ALLOWED_VARIABLE
 from coterie.testing import VirtualCluster
 from tests.django.working import until
 from tests.launcher.children.project import Project
@@ -174,3 +175,13 @@ def test_a_worker_with_threads_says_that_it_was_blocked(project: Project) -> Non
     project.put("holds_the_gil_for", {"seconds": 3}, ttr="3s")
     project.start("--threads")
     until(lambda: "this process or its event loop was blocked for" in project.log)
+
+
+@pytest.mark.long  # The first attempt takes 10 s.
+@pytest.mark.parametrize("options", [[], ["--threads"]])
+def test_a_burst_with_a_wrong_endpoint_fails(project: Project, options: list[str]) -> None:
+    url = "http://127.0.0.1:1"
+    worker = project.start("--burst", *options, COTERIE_ENDPOINTS=url, **{ALLOWED_VARIABLE: url})
+    project.check_exit(worker, 4 if project.kind == "app" else 1)
+    assert f"no node has responded at {url}" in project.log
+    assert "Traceback" not in project.log

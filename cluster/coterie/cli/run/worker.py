@@ -60,7 +60,11 @@ Exit codes: see coterie --help
     help="For a function with --tube: interrupt a handler that takes longer; this counts as a failure.  [no limit]",
 )
 @click.option("--max-jobs", type=click.IntRange(1), help="Exit after this number of attempts.")
-@click.option("--burst", is_flag=True, help="Exit when no job is ready or in progress.")
+@click.option(
+    "--burst",
+    is_flag=True,
+    help="Exit when no job is ready or in progress. Fail if no node responds within the first 10 s.",
+)
 @click.option("--quiet", is_flag=True, help="Log no line for each job. Errors are still logged.")
 @click.option(
     "--reload",

@@ -283,7 +283,8 @@ class App:
             tubes: by default, the tube of the app and those of all its functions.
             concurrency: number of jobs at the same time.
             max_jobs: `run` returns after this number of attempts.
-            burst: `run` returns when no job is ready or in progress.
+            burst: `run` returns when no job is ready or in progress. It raises `Definite` if no node
+                responds within the first 10 s.
 
         Raises:
             ValueError: the app has no function.

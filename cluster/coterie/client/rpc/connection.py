@@ -25,13 +25,22 @@ from coterie.client.rpc.environment import check_allowed, endpoints_and_tls, pro
 from coterie.client.rpc.events import EventStream, WatchItem
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import SLOT, ApiRequest, R, Request, Response
-from coterie.client.rpc.retry import CLUSTER, Call, Endpoints, Policy, error_of, problem_in
+from coterie.client.rpc.retry import (
+    CLUSTER,
+    UNREACHABLE_HINT,
+    Call,
+    Endpoints,
+    Policy,
+    error_of,
+    problem_in,
+)
 from coterie.client.rpc.slots import Slots, process_slots
 from coterie.client.rpc.transport import Subscriber, Transport
 from coterie.client.rpc.window import ACQUIRES_MAX, place_of
 from coterie.errors import (
     ClientClosed,
     CoterieError,
+    Definite,
     GrantEnded,
     IdempotencyKeyReused,
     Indefinite,
@@ -156,6 +165,17 @@ class Connection:
             return False
         is_unlimited = self._policy.attempts_max >= Policy().attempts_max
         return is_unlimited and error.retryable and not isinstance(error, Refused | WrongCluster)
+
+    def raise_if_never_reached(self, error: CoterieError) -> None:
+        """After a call has failed, raise an error that names the endpoints if no node has ever responded.
+
+        Other HTTP servers do not count, because their responses do not name a cluster.
+        """
+        if self._endpoints.cluster.id is None:
+            detail = f"no node has responded at {', '.join(self._endpoints)} ({error.detail})"
+            unreachable = Definite(detail, code=error.code)
+            unreachable.hint = UNREACHABLE_HINT
+            raise unreachable from error
 
     def awaits_token(self, error: CoterieError) -> bool:
         """Return whether the access token was refused although it has worked before, and a new one may arrive."""

@@ -50,7 +50,11 @@ class Command(BackendCommand):
             help="time for running tasks after a signal (default: %(default)s)",
         )
         add("--max-tasks", type=int, help="exit after this number of attempts")
-        add("--batch", action="store_true", help="exit when no task is ready or in progress")
+        add(
+            "--batch",
+            action="store_true",
+            help="exit when no task is ready or in progress; fail if no node responds within the first 10 s",
+        )
         add(
             "--quiet",
             action="store_true",
