@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import runpy
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -17,8 +18,9 @@ from django.core.management import CommandError, call_command
 
 from coterie.django import compat
 from coterie.django.declarations import BackendDeclarations
+from coterie.errors import Forbidden
 from coterie.testing import ProcessCluster, VirtualCluster
-from tests.django.working import finished, working
+from tests.django.working import working
 
 ADD = "tests.django.shop_tasks.add"
 NAME = "shop/default.schedules/nightly"
@@ -41,6 +43,10 @@ def apply(*arguments: str) -> list[str]:
     output = io.StringIO()
     call_command("coterie_apply", *arguments, stdout=output, skip_checks=False)
     return output.getvalue().splitlines()
+
+
+def run_batch() -> None:
+    call_command("coterie_worker", batch=True, threads=True, stdout=io.StringIO())
 
 
 def start_worker(backend: Any) -> None:
@@ -252,7 +258,7 @@ def test_a_worker_warns_of_the_last_schedules_and_limits(
     make(**OLD)
     apply()
     make()
-    call_command("coterie_worker", batch=True, threads=True, stdout=io.StringIO())
+    run_batch()
     items = ['group limit "default"', 'rate "default"', 'rate "mail"']
     assert caplog.messages == [
         f"{item} is no longer in the code, but still in the cluster; "
@@ -269,7 +275,7 @@ def test_a_batch_waits_out_an_outage_before_it_looks_into_the_outbox(
     result = shop.add.enqueue(1)
     assert backend.client.tube("shop/default").show().total_jobs == 0
     coterie.fail_next("internal", times=2)
-    call_command("coterie_worker", batch=True, threads=True, stdout=io.StringIO())
+    run_batch()
     assert backend.get_result(result.id).status == "SUCCESSFUL"
 
 
@@ -306,16 +312,39 @@ def test_a_late_run_sees_the_time_of_its_schedule(
 
 @pytest.mark.coterie_nodes(1)
 @pytest.mark.coterie_access(True)
-def test_the_rights_that_the_tutorial_names(
-    shop: Any, make: Any, coterie_fresh_cluster: ProcessCluster
+def test_the_rights_that_the_page_names(
+    shop: Any, make: Any, coterie_fresh_cluster: ProcessCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster = coterie_fresh_cluster
-    backend = make(ENDPOINTS=cluster.urls, TOKEN=cluster.token("use */shop/"), **OLD)
-    with backend.client:
-        start_worker(backend)
-        assert finished(backend, shop.fail.enqueue()).status == "FAILED"
-    with make(ENDPOINTS=cluster.urls, TOKEN=cluster.token("admin */shop/"), **NEW).client:
+
+    def using(right: str, prefix: str = "team-a/shop/", **options: object) -> Any:
+        backend = make(ENDPOINTS=cluster.urls, TOKEN=cluster.token(right), PREFIX=prefix, **options)
+        clients.enter_context(backend.client)
+        return backend
+
+    with ExitStack() as clients:
+        web = using("use jobs/team-a/", **OLD)
+        result, cancelled = shop.add.enqueue(1, 2), shop.add.enqueue(3)
+        assert web.cancel(cancelled.id)
+        worker = using("use */team-a/", **OLD)
+        run_batch()
+        assert web.get_result(result.id).return_value == 3
+        assert len(worker.client.schedules()) == 2
+        assert 'rate "mail" is missing in the cluster' in caplog.text
+
+        using("admin */team-a/", **NEW)
         assert apply()[-1] == 'Removed schedule "often"'
+        caplog.clear()
+        using("use */team-a/", **NEW)
+        run_batch()
+        assert caplog.messages == []
+
+        using("admin */team-a/", "team-ab/shop/", ENQUEUE_ON_COMMIT=False, **NEW)
+        with pytest.raises(Forbidden):
+            shop.add.enqueue(1)
+        for command in (run_batch, apply):
+            with pytest.raises(CommandError, match="may not do this"):
+                command()
 
 
 def test_a_deployment_stops_failed_tasks_from_blocking_their_group(make: Any) -> None:

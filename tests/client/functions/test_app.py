@@ -15,6 +15,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
 from decimal import Decimal
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +28,7 @@ from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.retry import Policy
 from coterie.client.sync.mixins import inner_of
-from coterie.errors import Definite, DuplicateKey, Timeout
+from coterie.errors import Definite, DuplicateKey, Forbidden, Timeout
 from coterie.testing import ProcessCluster, VirtualCluster, allow_endpoints
 from tests.docs.pages import ROOT
 from tests.polling import DEADLINE_S, until
@@ -586,6 +587,37 @@ def test_a_worker_needs_further_rights_only_for_schedules(
         burst(version(report={"cron": "@daily"}))
     [warning] = caplog.messages
     assert "cannot create the declared schedules" in warning
+
+
+@pytest.mark.coterie_nodes(1)
+@pytest.mark.coterie_access(True)
+def test_the_rights_that_the_page_names(
+    coterie_fresh_cluster: ProcessCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    cluster = coterie_fresh_cluster
+    old, new, other = App("team-a/shop"), App("team-a/shop"), App("team-ab/shop")
+    mail = old.job(tube="team-a/mail", keep="1h", cron="@yearly", name="mail")(lambda: "sent")
+    new.job(nothing)
+    foreign = other.job(cron="@yearly")(nothing)
+    with using(cluster, "use */team-a/"):
+        burst(old)
+    with using(cluster, "use jobs/team-a/"):
+        put = mail.put()
+    with using(cluster, "admin */team-a/"):
+        assert apply(new) == {"mail": "remove"}
+    assert caplog.messages == []
+    with using(cluster, "use */team-a/"):
+        # It must read the record of the deployment.
+        burst(old)
+        assert old.client.schedules() == []
+    [warning] = caplog.messages
+    assert warning.startswith('schedule "mail" is missing')
+    with using(cluster, "use jobs/team-a/"):
+        assert old.client.tube(put.tube).job(put.job).result == "sent"
+    with using(cluster, "admin */team-a/"):
+        for call in (foreign.put, partial(burst, other), partial(apply, other)):
+            with pytest.raises(Forbidden):
+                call()
 
 
 @contextmanager
