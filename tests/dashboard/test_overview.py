@@ -154,6 +154,46 @@ async def test_a_chart_follows_data_colors_and_size(api: Api, page: Page) -> Non
     await expect(page.locator("canvas")).to_have_count(3)
 
 
+async def test_the_record_of_removed_schedules_is_not_shown_as_work(api: Api, page: Page) -> None:
+    api.node.carry_out(PutJob("shop", b""))
+    await api.call("PUT", "/v1/pools/shop.removed/tasks", {"tasks": [{"id": 'schedule "old"'}]})
+    await api.call("PUT", "/v1/pools/imports/tasks", {"tasks": [{"id": "prices"}]})
+    traffic.pass_time(api, 3)
+    await page.goto(f"http://{api.host}:{api.port}/")
+    main = page.get_by_role("main")
+    await expect(main).to_contain_text("Jobs per minute")
+    await expect(main).to_contain_text("All clear")
+    await expect(main).not_to_contain_text("Tasks per minute")
+    await visit(page, "pools", "Tasks")
+    await expect(page.get_by_role("row", name="imports")).to_be_visible()
+    await expect(page.get_by_role("row", name="shop.removed")).to_have_count(0)
+    await page.get_by_role("link", name="shop.removed").click()
+    await expect(page.get_by_role("row", name='schedule "old"')).to_be_visible()
+    await expect(main).not_to_contain_text("1 task")
+    await expect(page.get_by_role("figure")).to_have_count(0)
+
+
+async def test_a_pool_has_charts_once_it_has_had_a_worker(api: Api, page: Page) -> None:
+    await api.call("PUT", "/v1/pools/users.removed/tasks", {"tasks": [{"id": "ann"}]})
+    await api.call("PUT", "/v1/pools/imports/tasks", {"tasks": [{"id": "prices"}]})
+    traffic.pass_time(api, 3)
+    await page.goto(f"http://{api.host}:{api.port}/#/pool?name=imports")
+    await expect(page.get_by_role("row", name="prices")).to_be_visible()
+    await expect(page.locator(".trends")).to_have_count(0)
+    session = await api.open("1m")
+    for pool in ("imports", "users.removed"):
+        await api.post(f"/v1/pools/{pool}/work", {"session": session})
+    traffic.pass_time(api)
+    await visit(page, "pools", "Tasks")
+    await expect(page.get_by_role("row", name="users.removed")).to_be_visible()
+    # The charts are most useful after the last worker has died.
+    traffic.pass_time(api, 400)
+    await visit(page, "pool?name=imports", "imports")
+    await expect(page.get_by_role("figure")).to_have_count(2)
+    await visit(page, "overview", "Overview")
+    await expect(page.get_by_role("main")).to_contain_text("Tasks per minute")
+
+
 async def test_real_workers_a_tenant_and_a_restart(tmp_path: Path, page: Page) -> None:
     release = asyncio.Event()
 

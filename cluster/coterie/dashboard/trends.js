@@ -50,7 +50,8 @@ const CHARTS = {
  * @param {string} name
  */
 export async function trendsOf(reader, kind, name) {
-  const { charts, complete } = await load(reader, kind, name, CHARTS[kind]);
+  const { charts, complete, isUnused } = await load(reader, kind, name, CHARTS[kind]);
+  if (isUnused) return null;
   return section(charts, !complete && `This ${kind} has no samples, because there are too many.`);
 }
 
@@ -87,7 +88,23 @@ async function load(reader, kind, name, layouts) {
     const lines = parts.map(([series, label, tone]) => ({ label, tone, values: view.series[series] }));
     return chart({ title, unit, times, periodMs, lines });
   });
-  return { ...view, kind, charts: times.length ? charts : [] };
+  const isUnused = kind === "pool" && times.length > 0 && !(await hadWorker(reader, name, view));
+  return { ...view, kind, isUnused, charts: times.length && !isUnused ? charts : [] };
+}
+
+/**
+ * Return whether any sample of this node shows a worker of a pool, or of any pool if the name is empty.
+ * @param {Reader} reader
+ * @param {string} name
+ * @param {Api.Trends} view Of the current period.
+ */
+async function hadWorker(reader, name, view) {
+  // A worker that came and left between two samples shows only in the counts of its tasks.
+  const showsWorker = (/** @type {Api.Trends} */ { series }) =>
+    ["workers", "finished_per_minute", "failed_per_minute"].some((one) => series[one].some(Boolean));
+  return (
+    showsWorker(view) || showsWorker(await reader.get("/v1/trends", { kind: "pool", name, period: "day" }))
+  );
 }
 
 /**

@@ -12,6 +12,7 @@ import {
   errorLine,
   filter,
   heading,
+  hint,
   lastError,
   link,
   nothing,
@@ -27,9 +28,19 @@ import {
 /** @type {Record<Api.TaskView["state"], import("../ui.js").Tone>} */
 const TONES = { held: "good", free: "info", delayed: "warning", blocked: "warning", failed: "bad" };
 
+/**
+ * Return whether a pool is the record of the schedules that a deployment has removed (`declarations.py`).
+ * @param {Api.PoolSummary | Api.PoolView} view
+ * @param {number} workers
+ */
+const isRecord = ({ pool, task_count, free_count }, workers) =>
+  pool.endsWith(".removed") && !workers && free_count === task_count;
+
 /** @type {Page} */
 export async function pools(reader, { prefix, after }) {
-  const { pools, next } = await reader.get("/v1/pools", { prefix, after, limit: PAGE_SIZE });
+  const { pools: all, next } = await reader.get("/v1/pools", { prefix, after, limit: PAGE_SIZE });
+  const records = all.filter((one) => isRecord(one, one.session_count));
+  const pools = all.filter((one) => !records.includes(one));
   return [
     heading("Tasks", "The workers of a pool share its tasks.", filter("prefix", "Pool starts with")),
     table(pools, (one) => one.pool, {
@@ -40,6 +51,11 @@ export async function pools(reader, { prefix, after }) {
       Failed: (one) => amount(one.failed_count, "bad"),
       Workers: (one) => amount(one.session_count),
     }) ?? nothing("pools", "coterie tasks put imports customers"),
+    records.length > 0 &&
+      hint(
+        "Deployments have recorded their removed schedules and limits in: ",
+        records.map(({ pool }, at) => [at > 0 && ", ", link(pool, "pool", { name: pool })]),
+      ),
     pager(next),
   ];
 }
@@ -48,6 +64,15 @@ export async function pools(reader, { prefix, after }) {
 export async function pool(reader, { name = "", after }) {
   const view = await reader.get("/v1/pools/{pool}", { pool: name, after, limit: PAGE_SIZE });
   const { task_count, failed_count, failing, sessions } = view;
+  if (isRecord(view, sessions.length))
+    return [
+      heading(
+        name,
+        "Deployments have removed these. This record keeps old workers from creating them again.",
+      ),
+      table(view.tasks, (task) => task.id, { "Removed by a deployment": (task) => task.id }),
+      pager(view.next),
+    ];
   return [
     heading(
       name,
