@@ -61,6 +61,13 @@ class Float64(float):
     """Like that of NumPy."""
 
 
+class Form(dict[str, Any]):
+    """Like `request.form` of Flask: it stores a list for each key, and returns the first item."""
+
+    def __getitem__(self, key: str) -> Any:
+        return super().__getitem__(key)[0]
+
+
 class Point(NamedTuple):
     x: int
     label: Any = None
@@ -256,6 +263,7 @@ def test_a_value_that_fits_its_annotation_may_change_its_class(
         (UNANNOTATED, Status.PAID, "would get 'paid'"),
         (UNANNOTATED, Point(1), r"would get \[1, None\]"),
         (object, Stars.ONE, "would get 1 "),
+        (dict, Form(email=["ann"]), r"would get \['ann'\] instead of 'ann'"),
         (int, Level.LOW, "would get 1 "),
         (Level, Stars.ONE, "would get <Level"),
         (list | None, [[Stars.ONE]], "would get 1 "),

@@ -249,8 +249,9 @@ def _is_changed(sent: Any, arrived: Any) -> bool:
     if isinstance(sent, Enum):
         return True
     if isinstance(sent, str):
-        # Text can stand for a UUID or a date. But for bytes, it would be read as base64.
-        return isinstance(arrived, str | bytes | bytearray | memoryview | None)
+        # Text can stand for a UUID or a date. But for bytes, it would be read as base64, and a value
+        # of Flask's `request.form` would arrive as a list.
+        return isinstance(arrived, str | bytes | bytearray | memoryview | list | None)
     if isinstance(sent, float) and isinstance(arrived, Decimal):
         return sent != float(arrived)
     # A number can stand for the member of an enum.
