@@ -62,7 +62,7 @@ def start_worker(backend: Any) -> None:
         ({"PER_QUEUE": {"mail": {"RETRY_ON": OSError}}}, "RETRY_ON has no effect", "RETRIES"),
         ({"RETRIES": 3, "PER_TASK": {ADD: {"RETRY_ON": OSError, "RETRIES": 0}}}, "no effect", "3"),
         ({"RETRIES": 3, "RETRY_ON": ["OSError"]}, "RETRY_ON", "builtins.OSError"),
-        ({"RETRIES": 3, "RETRY_ON": "smtplib.Error"}, '"smtplib" does not define', "path"),
+        ({"RETRIES": 3, "RETRY_ON": "smtplib.Error"}, "no attribute 'Error'", "path"),
         ({"RETRIES": 3, "RETRY_ON": ["smtplib.SMTP"]}, "smtplib.SMTP", "exceptions"),
         ({"TIME_LIMIT": "soon"}, "TIME_LIMIT", "30s"),
         ({"KEEP": None}, "KEEP", "30s"),
@@ -116,7 +116,10 @@ def test_a_mistake_is_found_without_a_cluster(
     [
         {"RETRY_ON": [OSError, "smtplib.SMTPException"], "PER_TASK": {ADD: {"RETRIES": 1}}},
         {"RETRY_ON": OSError, "PER_QUEUE": {"mail": {"RETRIES": 1}}},
-        {"RETRIES": 1, "PER_TASK": {ADD: {"RETRY_ON": "builtins.OSError"}}},
+        {
+            "RETRIES": 1,
+            "PER_TASK": {ADD: {"RETRY_ON": "coterie.django.models.OutboxTask.DoesNotExist"}},
+        },
         {"PER_QUEUE": {"default": {"RETRY_ON": OSError}}, "PER_TASK": {ADD: {"RETRIES": 1}}},
     ],
 )

@@ -6,13 +6,13 @@ from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 from functools import cached_property
 from pathlib import Path
+from pkgutil import resolve_name
 from ssl import SSLContext
 from typing import Annotated, Any, ClassVar, TypeVar
 
 import msgspec
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
-from django.utils.module_loading import import_string
 from msgspec import Meta
 
 from coterie.api.cron import parse_cron
@@ -111,8 +111,9 @@ def _imported(value: object) -> object:
     if isinstance(value, list | tuple | set | frozenset):
         return [*map(_imported, value)]
     try:
-        return import_string(value) if isinstance(value, str) else value
-    except ImportError as error:
+        # Django's `import_string` cannot find a class inside of a class, such as "shop.models.Order.DoesNotExist".
+        return resolve_name(value) if isinstance(value, str) else value
+    except (AttributeError, ImportError, ValueError) as error:
         raise ValueError(
             f'invalid RETRY_ON: {error}; expected a path such as "smtplib.SMTPException" or "builtins.OSError"'
         ) from None
