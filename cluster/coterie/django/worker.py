@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -12,6 +13,7 @@ from inspect import iscoroutinefunction
 from traceback import format_exception
 from typing import Any
 
+from django.core.cache import caches
 from django.db import close_old_connections
 from django.utils import timezone
 
@@ -78,6 +80,7 @@ class TaskWorker:
         # Import the tasks now, so that a broken module stops the worker before it takes a job.
         found = config.tasks
         self._config, self._client, self._sender = config, client, sender
+        self._thread = threading.local()
         self.job_worker = client.worker(
             *map(config.tube, queues), handle=self._handle, concurrency=concurrency
         )
@@ -148,11 +151,25 @@ class TaskWorker:
             last_attempted_at=now,
             worker_ids=results.worker_ids(self._earlier_attempts(job) + 1, process_name()),
         )
+        # An async task has an event loop of its own, to which a connection may belong.
+        if not iscoroutinefunction(task.func):
+            self._reuse_backends()
         close_old_connections()
         try:
             return self._attempt(job, result)
         finally:
             close_old_connections()
+
+    def _reuse_backends(self) -> None:
+        """Give a task the caches and the task backends of its thread, as a request has them under WSGI.
+
+        Django keeps them in context variables, which start empty. So each task would connect to Redis again.
+        """
+        if not hasattr(self._thread, "backends"):
+            handlers = caches, tasks.task_backends
+            self._thread.backends = [(each, name, each[name]) for each in handlers for name in each]
+        for handler, name, backend in self._thread.backends:
+            handler[name] = backend
 
     def _earlier_attempts(self, job: Job) -> int:
         """Return the number of failures, including deaths beside other jobs, and those before a manual retry."""

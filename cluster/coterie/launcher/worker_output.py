@@ -25,6 +25,10 @@ def print_at_once() -> None:
 
 def show_log() -> None:
     """Let the logger `coterie` show INFO, unless the application has set its level. Without a handler, use standard error."""
+    # By default, `dictConfig` disables all loggers that exist. Flask's documentation uses it so, and a job may call it
+    # at any time, in `create_app`. The worker would then log nothing, not even errors.
+    always_enabled = {"disabled": property(lambda _: False, lambda *_: None)}
+    LOG.__class__ = type("WorkerLogger", (type(LOG),), always_enabled)
     if LOG.level == logging.NOTSET and not LOG.isEnabledFor(logging.INFO):
         LOG.setLevel(logging.INFO)
     if not LOG.hasHandlers():

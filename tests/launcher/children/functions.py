@@ -7,7 +7,7 @@ import _thread
 import asyncio
 import builtins
 import ctypes
-import logging
+import logging.config
 import os
 import random
 import signal
@@ -100,6 +100,11 @@ def fails():
     note("started")
     print("before the error")
     raise KeyError("bolts")
+
+
+@job
+def configures_logging():
+    logging.config.dictConfig({"version": 1})
 
 
 @job
@@ -383,6 +388,19 @@ def step(number, group):
         note(f"interrupted:{run}:{time.time()}")
         if isinstance(error, Exception) or rng.random() < 0.5:
             raise
+
+
+# Only for Django.
+
+CACHES = []
+
+
+@job
+def counts_its_caches():
+    from django.core.cache import caches
+
+    CACHES.append(caches["default"])
+    return len(set(CACHES))
 
 
 # Only for an app.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.launcher.children.project import Project, each_pool, only_app
+from tests.launcher.children.project import Project, each_pool, only_app, only_django
 
 REPORTER = """
 import functions, logging
@@ -40,6 +40,14 @@ def test_an_error_names_the_user_of_its_job(
     project.burst(*options, RETRIES=retries)
     errors = sorted(event for event, _ in project.events() if event.startswith("error"))
     assert errors == [f"error of {each}" for each in (None, None, "ann serves", "ann serves_async")]
+
+
+@only_django
+@each_pool
+def test_tasks_still_share_the_connection_to_a_cache(project: Project, options: list[str]) -> None:
+    jobs = [project.put("counts_its_caches") for _ in range(3)]
+    project.burst(*options)
+    assert [*map(project.result, jobs)] == [1] * 3
 
 
 @only_app

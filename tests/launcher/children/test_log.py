@@ -73,6 +73,17 @@ def test_the_line_reaches_the_handler_of_the_application_once(project: Project) 
 
 
 @each_pool
+def test_the_application_does_not_turn_the_log_off_by_accident(
+    project: Project, options: list[str]
+) -> None:
+    project.at_import("import functions; functions.configures_logging()")
+    jobs = [project.put(name) for name in ("configures_logging", "healthy", "fails")]
+    project.burst(*options, RETRIES="1")
+    assert [len(lines_of(project, job)) for job in jobs] == [1] * 3
+    assert project.log.count("Traceback") == project.log.count("failed at attempt") == 1
+
+
+@each_pool
 def test_a_printed_line_appears_at_once(project: Project, options: list[str]) -> None:
     project.put("prints_and_waits")
     project.start(*options)

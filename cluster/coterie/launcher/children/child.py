@@ -261,7 +261,7 @@ class _Call:
             self.give_up.report()
             return outcome
         error = error_of_attempt(handler, raised, interruption)
-        LOG.error("%s failed at attempt %d", job, job.attempt, exc_info=error)
+        LOG.error("%s has raised an error at attempt %d", job, job.attempt, exc_info=error)
         return _failed(error, is_final=False)
 
     def _will_count(self) -> bool:
