@@ -336,9 +336,13 @@ async def test_a_burst_fails_if_no_node_has_ever_responded(
 
     ports = [1, 2] if response is None else [(await aiohttp_raw_server(respond)).port for _ in "ab"]
     urls = [f"http://127.0.0.1:{port}" for port in ports]
-    with allow_endpoints(*urls), Client(urls, policy=Policy(attempts_max=2)) as client:
-        with redirect_apps(lambda: client), pytest.raises(Definite) as raised:
-            await asyncio.to_thread(burst, version(report=options))
+    with (
+        allow_endpoints(*urls),
+        Client(urls, policy=Policy(attempts_max=2)) as client,
+        redirect_apps(lambda: client),
+        pytest.raises(Definite) as raised,
+    ):
+        await asyncio.to_thread(burst, version(report=options))
     assert f"no node has responded at {urls[0]}, {urls[1]}" in str(raised.value)
 
 
@@ -624,9 +628,11 @@ def test_the_rights_that_the_page_names(
 def using(cluster: ProcessCluster, right: str) -> Iterator[None]:
     """Within the block, let all apps have only this right."""
     token = cluster.token(right)
-    with ExitStack() as clients:
-        with redirect_apps(lambda: clients.enter_context(Client(cluster.urls, token=token))):
-            yield
+    with (
+        ExitStack() as clients,
+        redirect_apps(lambda: clients.enter_context(Client(cluster.urls, token=token))),
+    ):
+        yield
 
 
 @pytest.mark.parametrize(
