@@ -54,6 +54,15 @@ def test_a_cancel_and_a_stop_have_their_lines(project: Project, options: list[st
     ]
 
 
+def test_a_function_that_outlasts_its_worker_has_a_line(project: Project) -> None:
+    job, worker = project.put("gated"), project.start("--threads", "--grace", "0s")
+    project.pids("started", 1)
+    worker.terminate()
+    project.check_exit(worker)
+    [line] = lines_of(project, job)
+    assert line.endswith("was interrupted by the stop after TIME, and runs again in TIME")
+
+
 @only_app
 @each_pool
 def test_the_line_has_the_outcome_that_a_function_has_chosen(

@@ -127,16 +127,15 @@ class FunctionCall:
         is_running: the handler has not ended.
         result: the value that it has returned.
         give_up: the handler may set it before it raises its error.
-        duration_s: how long the handler has run, when it has ended.
         is_logged: the log has a line about the end of its attempt.
     """
 
     is_running = True
     result: Any = None
     give_up: GiveUp | None = None
-    duration_s = 0.0
     is_logged = False
     _error: BaseException | None = None
+    _ended_s: float | None = None
     # The work of the threads whose wait the interruption has cancelled.
     _offloaded: tuple[Future[Any], ...] = ()
 
@@ -167,6 +166,16 @@ class FunctionCall:
         """The error of the attempt."""
         raised = None if self.is_running else self._error
         return error_of_attempt(self._handler, raised, self.hold.interruption)
+
+    @property
+    def duration_s(self) -> float:
+        """How long the handler has run so far."""
+        ended_s = self.hold.renewer.loop.time() if self._ended_s is None else self._ended_s
+        return ended_s - self._started_s
+
+    def stop_clock(self) -> None:
+        """Count no further time in `duration_s`."""
+        self._ended_s = self._started_s + self.duration_s
 
     def start(self, threads: Threads) -> None:
         """Start the handler with a copy of the current context variables, unless it is interrupted already."""
@@ -283,7 +292,8 @@ class FunctionCall:
         self.check_loss()
         self.hold.renewer.unlisten(self)
         self.hold.on_interrupt.clear()
-        self.is_running, self.duration_s = False, self.hold.renewer.loop.time() - self._started_s
+        self.stop_clock()
+        self.is_running = False
         self.stop_waiting()
 
 

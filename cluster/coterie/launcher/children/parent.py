@@ -28,6 +28,7 @@ from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import FunctionFailed, payload_in
 from coterie.client.rpc.responses import JobMoved
 from coterie.client.workers.attempts import STOP_WAIT_S, will_count
+from coterie.client.workers.offloading import current_call
 from coterie.client.workers.service import is_stopped
 from coterie.client.workers.supervisor import Phase, Supervisor
 from coterie.client.workers.worker import AsyncWorker, delegate_jobs, set_concurrency
@@ -318,6 +319,8 @@ class _Child:
                 return payload_in(self._outcome.result)
             if not self.is_usable:
                 await self._until(lambda: self._ending is not None)
+            # In an outage, the report of the outcome can take much longer than the function.
+            current_call().stop_clock()
             await self._end_incomplete(job)
             return None
         finally:
