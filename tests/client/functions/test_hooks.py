@@ -57,7 +57,9 @@ def trace(job: Any) -> Iterator[None]:
 
 
 @each_kind
-@pytest.mark.parametrize("decorator", [contextmanager, lambda hook: hook])
+@pytest.mark.parametrize(
+    "decorator", [contextmanager, lambda hook: hook, lambda hook: lambda job: hook(job)]
+)
 def test_the_hook_is_entered_once_around_the_function(kind: Any, decorator: Any) -> None:
     app, events = App("shop"), []
 

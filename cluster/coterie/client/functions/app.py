@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from copy import copy
 from functools import partial, update_wrapper
 from pathlib import Path
@@ -37,7 +37,7 @@ from coterie.client.workers.worker import before_run, limit_work
 
 P = ParamSpec("P")
 R = TypeVar("R")
-H = TypeVar("H", bound=Callable[[Any], Iterator[object] | AbstractContextManager[object]])
+H = TypeVar("H", bound=Hook)
 
 
 class _Cluster:

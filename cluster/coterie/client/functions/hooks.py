@@ -12,11 +12,11 @@ from typing import Any, TypeAlias
 from coterie.client.leases.holds import Hold
 from coterie.client.workers.interruptions import check_not_caught
 
-Hook: TypeAlias = Callable[[Any], AbstractContextManager[object]]
+Hook: TypeAlias = Callable[[Any], Iterator[object] | AbstractContextManager[object]]
 
 
-def checked_hook(hook: Callable[[Any], Any]) -> Hook:
-    """Return the argument of `App.around` as a function that returns a context manager, or raise `TypeError`."""
+def checked_hook(hook: Hook) -> Hook:
+    """Return the argument of `App.around`, or raise `TypeError`."""
     try:
         inspect.signature(hook, follow_wrapped=False).bind(None)
     except TypeError as error:
@@ -27,7 +27,7 @@ def checked_hook(hook: Callable[[Any], Any]) -> Hook:
         raise TypeError(
             f"the hook {inner.__qualname__} is async; remove async, because a plain hook also works for coroutines"
         )
-    return contextmanager(hook) if inspect.isgeneratorfunction(hook) else hook
+    return hook
 
 
 def with_hook(hook: Callable[[], object], hold: Hold, function: Callable[[], object]) -> object:
@@ -52,7 +52,9 @@ async def _leave_after(awaitable: Awaitable[object], stack: ExitStack, hold: Hol
 @contextmanager
 def _entered(hook: Callable[[], object], hold: Hold) -> Iterator[None]:
     """Enter a hook, and raise the error of the block even if the hook suppresses it."""
-    if not isinstance(manager := hook(), AbstractContextManager):
+    returned = hook()
+    manager = contextmanager(lambda: returned)() if inspect.isgenerator(returned) else returned
+    if not isinstance(manager, AbstractContextManager):
         raise TypeError(
             f"the hook of @app.around returned {manager!r:.100}; add yield where the job should run"
         )
