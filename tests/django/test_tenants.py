@@ -81,6 +81,12 @@ def book(project, schema, number):
     with entered(schema), open("booked.log", "a") as log:
         print(project, schema, number, Order.objects.filter(number=number).exists(), file=log)
 
+@tasks.task
+def switch(schema):
+    before = connection.schema_name
+    connection.set_schema(schema)
+    return before
+
 def sell(schema, numbers):
     # Each third transaction is rolled back.
     for number in numbers:
@@ -168,6 +174,15 @@ with entered("ann"):
     for settings in ("", SEVERAL_TYPES):
         saas.configure(settings)
         assert (saas.shell(code), count_rows(database)) == (["1", "READY"], 0)
+
+
+@pytest.mark.coterie_nodes(1)
+def test_each_task_starts_in_the_public_schema(saas: Site) -> None:
+    saas.migrate()
+    ids = saas.shell("for schema in ('ann', 'bob'): print(switch.enqueue(schema).id)")
+    saas.manage("coterie_worker", "--batch")
+    code = f"for id in {ids}: print(switch.get_result(id).return_value)"
+    assert saas.shell(code) == ["public"] * 2
 
 
 @pytest.mark.coterie_nodes(1)

@@ -14,7 +14,7 @@ from traceback import format_exception
 from typing import Any
 
 from django.core.cache import caches
-from django.db import close_old_connections
+from django.db import close_old_connections, connections
 from django.utils import timezone
 
 from coterie.api.schema.durations import Length, ms_of
@@ -25,6 +25,7 @@ from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job
 from coterie.client.sync.mixins import inner_of
+from coterie.client.sync.portal import is_gevent
 from coterie.client.workers.attempts import use_time_limits
 from coterie.client.workers.calls import GiveUp, is_retried
 from coterie.client.workers.offloading import current_call
@@ -158,7 +159,7 @@ class TaskWorker:
         try:
             return self._attempt(job, result)
         finally:
-            close_old_connections()
+            _reset_connections()
 
     def _reuse_backends(self) -> None:
         """Give a task the caches and the task backends of its thread, as a request has them under WSGI.
@@ -225,7 +226,7 @@ class TaskWorker:
             self._send_finished(
                 replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=errors)
             )
-        close_old_connections()
+        _reset_connections()
         if not _django_prints_errors():
             LOG.error(_GIVEN_UP, job, exc_info=error)
 
@@ -239,6 +240,18 @@ class TaskWorker:
     def _send_finished(self, result: Any) -> None:
         """Send the signal. An error of a receiver must not repeat the task."""
         signals.task_finished.send_robust(self._sender, task_result=result)
+
+
+def _reset_connections() -> None:
+    """Prepare the database connections of this thread for its next task."""
+    # Each task has a new greenlet. With CONN_MAX_AGE, its connections would stay open and unused.
+    if is_gevent():
+        connections.close_all()
+    close_old_connections()
+    for connection in connections.all(initialized_only=True):
+        # With django-tenants, the next task would use the tables of a tenant that this one has activated.
+        if hasattr(connection, "set_schema_to_public"):
+            connection.set_schema_to_public()
 
 
 def _context_of(job: Job, result: Any) -> TaskContext:

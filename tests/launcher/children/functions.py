@@ -392,7 +392,7 @@ def step(number, group):
 
 # Only for Django.
 
-CACHES = []
+CACHES, CONNECTIONS = [], []
 
 
 @job
@@ -401,6 +401,15 @@ def counts_its_caches():
 
     CACHES.append(caches["default"])
     return len(set(CACHES))
+
+
+@job
+def counts_open_connections():
+    from django.db import connections
+
+    connections["default"].connect()
+    CONNECTIONS.append(connections["default"])
+    return sum(each.connection is not None for each in CONNECTIONS)
 
 
 # Only for an app.

@@ -50,6 +50,20 @@ def test_tasks_still_share_the_connection_to_a_cache(project: Project, options: 
     assert [*map(project.result, jobs)] == [1] * 3
 
 
+@only_django
+def test_a_task_under_gevent_leaves_no_connection_open(project: Project) -> None:
+    (project.folder / "sitecustomize.py").write_text(
+        "from gevent import monkey; monkey.patch_all()"
+    )
+    project.variables["PYTHONPATH"] += f":{project.folder}"
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": "db", "CONN_MAX_AGE": None}
+    with (project.folder / "settings.py").open("a") as settings:
+        settings.write(f"DATABASES = {{'default': {database}}}")
+    jobs = [project.put("counts_open_connections") for _ in range(3)]
+    project.burst()
+    assert [*map(project.result, jobs)] == [1] * 3
+
+
 @only_app
 @pytest.mark.parametrize("function", ["healthy", "serves_async", "is_decorated"])
 def test_the_hook_runs_in_the_child(project: Project, function: str) -> None:
