@@ -34,6 +34,8 @@ def show_log() -> None:
     if not LOG.hasHandlers():
         LOG.addHandler(handler := logging.StreamHandler())
         handler.setFormatter(logging.Formatter(FORMAT))
+        # If a job calls `logging.warning`, Python adds a handler to the root logger. Each line would then appear twice.
+        handler.addFilter(lambda _: not (LOG.propagate and logging.getLogger().handlers))
 
 
 def log_in_background() -> None:

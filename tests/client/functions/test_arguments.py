@@ -61,6 +61,18 @@ class Float64(float):
     """Like that of NumPy."""
 
 
+class Frozen(datetime):
+    """Like that of freezegun."""
+
+
+@dataclass
+class Team:
+    ids: set[int]
+
+    def __post_init__(self) -> None:
+        self.ids = {*self.ids, max(self.ids) + 1}
+
+
 class Form(dict[str, Any]):
     """Like `request.form` of Flask: it stores a list for each key, and returns the first item."""
 
@@ -212,6 +224,7 @@ def test_a_value_arrives_as_it_was_put(kind: object, value: object) -> None:
         (UNANNOTATED, (1, Html("<b>"), Float64(0.5), Counter("a")), [1, "<b>", 0.5, {"a": 1}]),
         (str, Html("<b>"), "<b>"),
         (float, 1, 1.0),
+        (datetime, Frozen(2026, 3, 1, 12, tzinfo=UTC), NOON),
         (set[int], [1, 1], {1}),
         (datetime, REPEATED, datetime.fromisoformat("2026-10-25T02:30+01:00")),
         (set[datetime], {REPEATED}, {datetime.fromisoformat("2026-10-25T02:30+01:00")}),
@@ -284,6 +297,7 @@ def test_a_value_that_fits_its_annotation_may_change_its_class(
         (set[Cents], {Cents(1.0), Cents(100.0)}, "__post_init__"),
         (dict[str, AttrsCents], {"a": AttrsCents(1)}, "would get 10000 "),
         (Route, Route([]), "would get .*'home', 'home'.*__post_init__"),
+        (Team, Team({1}), "would get {1, 2, 3} "),
         (Stamped, Stamped(), "would get UUID"),
         (Tags, Tags("a b"), "AttributeError.*split"),
     ],

@@ -108,6 +108,11 @@ def configures_logging():
 
 
 @job
+def uses_the_root_logger():
+    logging.warning("a line")  # noqa: LOG015 - the case of the test
+
+
+@job
 def prints_and_waits():
     print("printed before the gate")
     gated()

@@ -81,6 +81,12 @@ def test_the_line_reaches_the_handler_of_the_application_once(project: Project) 
     assert re.findall(r"(.*) job .* is done", project.log) == ["own"]
 
 
+def test_the_root_logger_of_a_job_does_not_repeat_the_line(project: Project) -> None:
+    project.put("uses_the_root_logger")
+    project.burst("--threads")
+    assert project.log.count("is done") == 1
+
+
 @each_pool
 def test_the_application_does_not_turn_the_log_off_by_accident(
     project: Project, options: list[str]

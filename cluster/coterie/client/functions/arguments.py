@@ -13,7 +13,7 @@ import inspect
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from datetime import datetime
+from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
 from functools import cache, cached_property
@@ -185,6 +185,9 @@ def _encode_other(value: Any) -> object:
         return str.__str__(value)
     if isinstance(value, float):
         return float(value)
+    # Subclasses, such as those of freezegun and pendulum.
+    if isinstance(value, date | time):
+        return value.isoformat()
     raise TypeError(f"JSON does not support {type(value).__name__}; pass its id, or a dataclass")
 
 
@@ -251,7 +254,7 @@ def _is_changed(sent: Any, arrived: Any) -> bool:
     if isinstance(sent, str):
         # Text can stand for a UUID or a date. But for bytes, it would be read as base64, and a value
         # of Flask's `request.form` would arrive as a list.
-        return isinstance(arrived, str | bytes | bytearray | memoryview | list | None)
+        return isinstance(arrived, str | bytes | bytearray | memoryview | list | dict | None)
     if isinstance(sent, float) and isinstance(arrived, Decimal):
         return sent != float(arrived)
     # A number can stand for the member of an enum.
@@ -275,6 +278,8 @@ def _parts(sent: Any, arrived: Any, is_precise: bool) -> Iterable[tuple[Any, Any
     if isinstance(arrived, list | tuple) and isinstance(sent, list | tuple):
         return zip(sent, arrived, repeat(is_precise)) if len(sent) == len(arrived) else None
     if isinstance(arrived, set | frozenset) and isinstance(sent, set | frozenset | list | tuple):
+        if len(arrived) > len(sent):
+            return None
         items = {each: each for each in arrived}
         return ((each, _counterpart(each, items, is_precise), is_precise) for each in sent)
     return None
