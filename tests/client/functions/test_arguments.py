@@ -359,6 +359,7 @@ def test_the_fields_of_a_model_have_the_same_rule() -> None:
         note: Any = None
         # msgspec does not support this union.
         payer: Review | Line | None = None
+        receipt: UUID | str = ""
         _session: str = PrivateAttr("")
 
         @field_validator("cents")
@@ -372,7 +373,9 @@ def test_the_fields_of_a_model_have_the_same_rule() -> None:
     assert arrived.at == REPEATED.astimezone(UTC)
     private = Payment()
     private._session = "abc"
-    for value in (Payment(cents=1), Payment(note=Stars.ONE), Payment(more=Stars.ONE), private):
+    assert arrival_of(Payment, Payment(receipt=ID)) == Payment(receipt=ID)
+    changed = Payment(cents=1), Payment(note=Stars.ONE), Payment(more=Stars.ONE)
+    for value in (*changed, Payment(receipt=str(ID)), private):
         with pytest.raises(TypeError, match="would get"):
             arrival_of(Payment, value)
 

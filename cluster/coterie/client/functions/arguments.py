@@ -238,18 +238,18 @@ def _first_change(sent: Any, arrived: Any, is_precise: bool) -> tuple[Any, Any] 
         # would miss their attributes, unless its annotation asks for the plain value.
         return sent, arrived
     if (parts := _parts(sent, arrived, is_precise)) is None:
-        return (sent, arrived) if _is_changed(sent, arrived) else None
+        return (sent, arrived) if _is_changed(sent, arrived, is_precise) else None
     return next(filter(None, starmap(_first_change, parts)), None)
 
 
-def _is_changed(sent: Any, arrived: Any) -> bool:
+def _is_changed(sent: Any, arrived: Any, is_precise: bool) -> bool:
     """Return whether a value without parts is neither equal, nor a JSON value that its annotation has converted."""
     if isinstance(arrived, msgspec.Raw) or sent == arrived:
         return False
     if isinstance(sent, datetime | Decimal) and isinstance(sent, type(arrived)):
         # NaN is not equal to itself, and a time in the repeated hour of autumn to no time of another zone.
         return str(sent) != str(arrived)
-    if isinstance(sent, Enum):
+    if isinstance(sent, Enum) or not is_precise:
         return True
     if isinstance(sent, str):
         # Text can stand for a UUID or a date. But for bytes, it would be read as base64, and a value
@@ -344,7 +344,8 @@ def _has_any(info: types.Type | None, outer: tuple[type, ...] = ()) -> bool:
     """Return whether a type leaves a part open, as `list` and `dict[str, Any]` do. The fields of a class do not count."""
     parts: Iterable[types.Type] = ()
     match info:
-        case types.AnyType():
+        # A union that only pydantic supports, such as `UUID | str`, does not determine the type either.
+        case types.AnyType() | None:
             return True
         case types.CustomType():
             return info.cls is object
