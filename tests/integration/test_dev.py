@@ -11,6 +11,7 @@ import shutil
 import signal
 import socket
 from collections.abc import AsyncIterator
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -269,9 +270,14 @@ async def test_demo_waits_in_a_terminal() -> None:
 async def test_status(cluster: LocalCluster) -> None:
     """Healthy, with one node down, without a majority, and without any node."""
     given = ("status", "--endpoints", endpoints_of(cluster), "-o", "json")
-    code, out, _ = await finish(*given)
-    assert (code, json.loads(out)["health"]) == (0, "healthy")
 
+    async def reports(code: int, health: str) -> bool:
+        found, out, _ = await finish(*given)
+        return (found, json.loads(out)["health"]) == (code, health)
+
+    # On a busy machine, a cluster can be degraded just after its founding.
+    await until(partial(reports, 0, "healthy"), "a healthy cluster")
+    _, out, _ = await finish(*given)
     leader = json.loads(out)["leader"]
     cluster.signal(leader, signal.SIGKILL)
     await cluster.ended(leader)
@@ -283,11 +289,7 @@ async def test_status(cluster: LocalCluster) -> None:
 
     cluster.signal(result["leader"], signal.SIGKILL)
     await cluster.ended(result["leader"])
-
-    async def is_unavailable() -> bool:
-        code, out, _ = await finish(*given)
-        return (code, json.loads(out)["health"]) == (4, "unavailable")
-
+    is_unavailable = partial(reports, 4, "unavailable")
     await until(is_unavailable, "the last node to notice that it is alone")
     await cluster.kill()
     assert await is_unavailable()

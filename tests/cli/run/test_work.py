@@ -39,8 +39,8 @@ def counts(shell: Shell) -> list[str]:
 
 
 def without_jitter(text: str) -> str:
-    """Replace the pause before a retry."""
-    return re.sub(r"retried in \w+", "retried in TIME", text)
+    """Replace the duration of an attempt, and the pause before its retry."""
+    return re.sub(r"(after|retried in) [\w.]+", r"\1 TIME", text)
 
 
 async def ended(pid: int) -> None:
