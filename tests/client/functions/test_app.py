@@ -231,6 +231,24 @@ def test_jobs_share_no_context_variables() -> None:
     assert seen == ["none"] * 3
 
 
+def test_an_exception_that_is_a_frozen_dataclass_keeps_its_type() -> None:
+    """`contextmanager` would fail on it, because it sets the traceback."""
+
+    @dataclass(frozen=True)
+    class Declined(Exception):
+        pass
+
+    app = App("shop")
+
+    @app.job
+    def charge() -> None:
+        raise Declined
+
+    job = charge.put().job
+    burst(app)
+    assert app.client.tube("shop").job(job).last_error.type == "Declined"
+
+
 def test_a_result_is_converted_like_an_argument() -> None:
     app = App("shop")
     put = app.job(keep="1h")(lambda: Refund(Decimal("1.50"))).put()

@@ -6,8 +6,8 @@ A job that does not fit this version waits for a worker of another one; see `unk
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from threading import Lock
@@ -101,8 +101,11 @@ class _Dispatcher:
 
         def call_plain(job: AsyncJob) -> object:
             current = handle_for(Job, job, self._client)
-            with _applying_retry_on(job, found):
+            try:
                 result = call_function(hold_of(job), self._prepare(job, current, function))
+            except BaseException as error:
+                _give_up_unless_retried(job, found, error)
+                raise
             # For example, a plain decorator has returned the coroutine of the function below it.
             if inspect.isawaitable(result):
                 return _awaited_result(job, found, lambda: result)
@@ -151,22 +154,19 @@ class _Dispatcher:
 async def _awaited_result(
     job: AsyncJob, definition: Definition, function: Callable[[], Awaitable[object]]
 ) -> object:
-    with _applying_retry_on(job, definition):
+    try:
         result = await await_function(hold_of(job), function)
+    except BaseException as error:
+        _give_up_unless_retried(job, definition, error)
+        raise
     return _result_for(job, result)
 
 
-@contextmanager
-def _applying_retry_on(job: AsyncJob, definition: Definition) -> Iterator[None]:
-    """Ask the worker to give a job up if the block raises an error that is not retried."""
-    try:
-        yield
-    except BaseException as error:
-        if not is_retried(error, definition.retry_on, hold_of(job)):
-            text = "%s has failed, and is not retried, because its error is not in retry_on"
-            report = partial(LOG.error, text, job, exc_info=error)
-            current_call().give_up = GiveUp(error, report)
-        raise
+def _give_up_unless_retried(job: AsyncJob, definition: Definition, error: BaseException) -> None:
+    """Ask the worker to give a job up if its function has raised an error that is not in `retry_on`."""
+    if not is_retried(error, definition.retry_on, hold_of(job)):
+        text = "%s has failed, and is not retried, because its error is not in retry_on"
+        current_call().give_up = GiveUp(error, partial(LOG.error, text, job, exc_info=error))
 
 
 def _result_for(job: AsyncJob, result: object) -> object:

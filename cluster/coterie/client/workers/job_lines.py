@@ -19,7 +19,10 @@ def log_end(job: AsyncJob, call: FunctionCall) -> None:
     """Log the outcome that the cluster has confirmed. The worker, the function or its child process may have sent it."""
     # Not the job itself: a record that waits for a slow reader would keep its body in memory.
     name, time, ending = str(job), time_of(call), ending_of(job)
-    if ending is None:
+    if ending is None and call.reason == "cancel":
+        # For example, its function still runs at the close. The cluster ends the job after its TTR.
+        LOG.info("%s was cancelled after %s", name, time)
+    elif ending is None:
         LOG.info("%s was lost after %s, and may run again", name, time)
     elif (moved := ending.moved) is None:
         LOG.info("%s is done after %s", name, time)
