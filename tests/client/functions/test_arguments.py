@@ -90,6 +90,11 @@ class Tree(TypedDict):
     children: list[Tree]
 
 
+class Event(TypedDict):
+    id: UUID
+    data: Any
+
+
 @dataclass
 class Review:
     stars: int
@@ -238,6 +243,7 @@ def test_a_value_arrives_as_it_was_put(kind: object, value: object) -> None:
         (set[UUID], {ID.hex}, {ID}),
         (Decimal, 0.1, Decimal("0.1")),
         (Level, 1, Level.LOW),
+        (Event, {"id": ID.hex, "data": 1}, {"id": ID, "data": 1}),
         (dict[int, str], {"1": "a"}, {1: "a"}),
         (Point, (1,), Point(1)),
         (Line, {"item": ID, "price": "1.50"}, Line(ID, Decimal("1.50"))),
@@ -378,6 +384,23 @@ def test_the_fields_of_a_model_have_the_same_rule() -> None:
     for value in (*changed, Payment(receipt=str(ID)), private):
         with pytest.raises(TypeError, match="would get"):
             arrival_of(Payment, value)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("coterie")
+def test_a_union_of_models_keeps_its_tag() -> None:
+    from pydantic import BaseModel, Field
+
+    class Cat(BaseModel):
+        kind: Literal["cat"] = "cat"
+
+    class Dog(BaseModel):
+        kind: Literal["dog"] = "dog"
+
+    class Owner(BaseModel):
+        pet: Cat | Dog = Field(discriminator="kind")
+
+    assert arrival_of(Owner, Owner(pet=Dog())) == Owner(pet=Dog())
 
 
 def test_the_body_has_the_given_arguments_by_name(coterie: VirtualCluster) -> None:

@@ -20,7 +20,7 @@ from functools import cache, cached_property
 from itertools import repeat, starmap
 from pathlib import PurePath
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, Literal, TypeAlias
 
 import msgspec
 from msgspec import inspect as types
@@ -29,6 +29,9 @@ from coterie.api.schema.converting import prepare
 
 _MEMBERS = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _SCALARS = frozenset({str, int, float, bool, type(None)})
+
+Precision: TypeAlias = bool | None
+"""Whether an annotation has no `Any`. None for a union that only pydantic supports, such as `UUID | str`."""
 
 
 class Arguments:
@@ -127,7 +130,7 @@ class Arguments:
         return TypeError(f'{self._name}: invalid argument "{name}": {problem}')
 
     @cached_property
-    def _precise(self) -> dict[str, bool]:
+    def _precise(self) -> dict[str, Precision]:
         return {name: _is_precise(decoder.type) for name, decoder in self._decoders.items()}
 
     @cached_property
@@ -201,6 +204,8 @@ def _unset_in(value: Any) -> dict[Any, Any]:
             name: True
             for name, field in kind.model_fields.items()
             if name not in value.model_fields_set
+            # The tag of a union, as in `kind: Literal["cat"] = "cat"`, must be sent.
+            and typing.get_origin(field.annotation) is not Literal
             and getattr(value, name)
             in ((field.default,) if field.default_factory is None else ([], {}, set()))
         }
@@ -223,11 +228,11 @@ def _decode_other(kind: Any, value: Any) -> object:
 # The comparison of an argument with the value that a worker would get.
 
 
-def _first_change(sent: Any, arrived: Any, is_precise: bool) -> tuple[Any, Any] | None:
+def _first_change(sent: Any, arrived: Any, is_precise: Precision) -> tuple[Any, Any] | None:
     """Return the first part of a value that has changed, and what it has become.
 
     Args:
-        is_precise: the annotation of the nearest parameter or field has no `Any`.
+        is_precise: for the annotation of the nearest parameter or field.
     """
     kind = type(sent)
     if kind is type(arrived):
@@ -242,14 +247,15 @@ def _first_change(sent: Any, arrived: Any, is_precise: bool) -> tuple[Any, Any] 
     return next(filter(None, starmap(_first_change, parts)), None)
 
 
-def _is_changed(sent: Any, arrived: Any, is_precise: bool) -> bool:
+def _is_changed(sent: Any, arrived: Any, is_precise: Precision) -> bool:
     """Return whether a value without parts is neither equal, nor a JSON value that its annotation has converted."""
     if isinstance(arrived, msgspec.Raw) or sent == arrived:
         return False
     if isinstance(sent, datetime | Decimal) and isinstance(sent, type(arrived)):
         # NaN is not equal to itself, and a time in the repeated hour of autumn to no time of another zone.
         return str(sent) != str(arrived)
-    if isinstance(sent, Enum) or not is_precise:
+    # With `UUID | str`, the caller may really mean text.
+    if isinstance(sent, Enum) or is_precise is None:
         return True
     if isinstance(sent, str):
         # Text can stand for a UUID or a date. But for bytes, it would be read as base64, and a value
@@ -261,7 +267,9 @@ def _is_changed(sent: Any, arrived: Any, is_precise: bool) -> bool:
     return not (isinstance(sent, int) and isinstance(arrived, Enum))
 
 
-def _parts(sent: Any, arrived: Any, is_precise: bool) -> Iterable[tuple[Any, Any, bool]] | None:
+def _parts(
+    sent: Any, arrived: Any, is_precise: Precision
+) -> Iterable[tuple[Any, Any, Precision]] | None:
     """Return the arguments of `_first_change` for each field or item, or None if the values do not have the same parts."""
     if isinstance(arrived, dict) and isinstance(sent, dict) and len(sent) == len(arrived):
         # A class may reorder the keys. One that was converted, such as "1" into 1, is found by its position.
@@ -286,8 +294,8 @@ def _parts(sent: Any, arrived: Any, is_precise: bool) -> Iterable[tuple[Any, Any
 
 
 def _field_parts(
-    sent: Any, arrived: Any, fields: Mapping[str, bool]
-) -> Iterable[tuple[Any, Any, bool]] | None:
+    sent: Any, arrived: Any, fields: Mapping[str, Precision]
+) -> Iterable[tuple[Any, Any, Precision]] | None:
     """Do the same as `_parts`, for a value that has arrived as an object with fields."""
     if type(sent) is type(arrived):
         return [
@@ -307,7 +315,7 @@ def _field_parts(
     return [] if isinstance(sent, list | tuple | str | int | float) else None
 
 
-def _counterpart(sent: Any, items: Mapping[Any, Any], is_precise: bool) -> Any:
+def _counterpart(sent: Any, items: Mapping[Any, Any], is_precise: Precision) -> Any:
     """Return the item of a set that an item has become, or else any item."""
     with suppress(KeyError, TypeError):
         return items[sent]
@@ -316,7 +324,7 @@ def _counterpart(sent: Any, items: Mapping[Any, Any], is_precise: bool) -> Any:
 
 
 @cache
-def _fields_of(kind: Any) -> dict[str, bool] | None:
+def _fields_of(kind: Any) -> dict[str, Precision] | None:
     """Return the fields of a class, such as a dataclass, and whether each annotation is precise."""
     if _is_model(kind):
         fields = {name: _is_precise(each.annotation) for name, each in kind.model_fields.items()}
@@ -327,8 +335,9 @@ def _fields_of(kind: Any) -> dict[str, bool] | None:
     return None
 
 
-def _is_precise(annotation: Any) -> bool:
-    return not _has_any(_info_of(annotation))
+def _is_precise(annotation: Any) -> Precision:
+    info = _info_of(annotation)
+    return None if info is None else not _has_any(info)
 
 
 def _info_of(annotation: Any) -> types.Type | None:
@@ -340,12 +349,11 @@ def _info_of(annotation: Any) -> types.Type | None:
         return None
 
 
-def _has_any(info: types.Type | None, outer: tuple[type, ...] = ()) -> bool:
+def _has_any(info: types.Type, outer: tuple[type, ...] = ()) -> bool:
     """Return whether a type leaves a part open, as `list` and `dict[str, Any]` do. The fields of a class do not count."""
     parts: Iterable[types.Type] = ()
     match info:
-        # A union that only pydantic supports, such as `UUID | str`, does not determine the type either.
-        case types.AnyType() | None:
+        case types.AnyType():
             return True
         case types.CustomType():
             return info.cls is object
