@@ -13,7 +13,7 @@ from inspect import iscoroutinefunction
 from traceback import format_exception
 from typing import Any
 
-from django.core.cache import caches
+from django.core.cache import caches, close_caches
 from django.db import close_old_connections, connections
 from django.utils import timezone
 
@@ -217,6 +217,8 @@ class TaskWorker:
 
     def _report_failure(self, job: Job, result: Any, error: BaseException) -> None:
         """Send the signal for a task that has failed for good, and log it."""
+        # The context of the error has the caches of the task's thread, which may already run the next task.
+        self._reuse_backends()
         path, traceback = results.path_of(type(error)), "".join(format_exception(error))
         errors = [base.TaskError(exception_class_path=path, traceback=traceback)]
         try:
@@ -243,7 +245,9 @@ class TaskWorker:
 
 
 def _reset_connections() -> None:
-    """Prepare the database connections of this thread for its next task."""
+    """Prepare the connections of this thread for its next task."""
+    # As after a request. Otherwise, the next task would fail if memcached has closed an idle connection.
+    close_caches()
     # Each task has a new greenlet. With CONN_MAX_AGE, its connections would stay open and unused.
     if is_gevent():
         connections.close_all()

@@ -35,7 +35,13 @@ def show_log() -> None:
         LOG.addHandler(handler := logging.StreamHandler())
         handler.setFormatter(logging.Formatter(FORMAT))
         # If a job calls `logging.warning`, Python adds a handler to the root logger. Each line would then appear twice.
-        handler.addFilter(lambda _: not (LOG.propagate and logging.getLogger().handlers))
+        handler.addFilter(lambda _: not (LOG.propagate and _has_console(logging.getLogger())))
+
+
+def _has_console(logger: logging.Logger) -> bool:
+    return any(
+        getattr(each, "stream", None) in (sys.stdout, sys.stderr) for each in logger.handlers
+    )
 
 
 def log_in_background() -> None:

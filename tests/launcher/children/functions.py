@@ -108,7 +108,8 @@ def configures_logging():
 
 
 @job
-def uses_the_root_logger():
+def uses_the_root_logger(file=None):
+    logging.basicConfig(filename=file)
     logging.warning("a line")  # noqa: LOG015 - the case of the test
 
 
@@ -405,6 +406,7 @@ def counts_its_caches():
     from django.core.cache import caches
 
     CACHES.append(caches["default"])
+    CACHES[-1].close = partial(note, "closed")
     return len(set(CACHES))
 
 

@@ -44,10 +44,11 @@ def test_an_error_names_the_user_of_its_job(
 
 @only_django
 @each_pool
-def test_tasks_still_share_the_connection_to_a_cache(project: Project, options: list[str]) -> None:
+def test_tasks_use_a_cache_as_requests_do(project: Project, options: list[str]) -> None:
     jobs = [project.put("counts_its_caches") for _ in range(3)]
     project.burst(*options)
     assert [*map(project.result, jobs)] == [1] * 3
+    assert len(project.pids("closed")) == 3
 
 
 @only_django

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from tests.django.working import until
 from tests.launcher.children.project import Project, each_pool, only_app
 
@@ -81,8 +83,11 @@ def test_the_line_reaches_the_handler_of_the_application_once(project: Project) 
     assert re.findall(r"(.*) job .* is done", project.log) == ["own"]
 
 
-def test_the_root_logger_of_a_job_does_not_repeat_the_line(project: Project) -> None:
-    project.put("uses_the_root_logger")
+@pytest.mark.parametrize("file", [None, "own.log"])
+def test_the_root_logger_of_a_job_does_not_change_the_line(
+    project: Project, file: str | None
+) -> None:
+    project.put("uses_the_root_logger", {"file": file})
     project.burst("--threads")
     assert project.log.count("is done") == 1
 
