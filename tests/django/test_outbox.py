@@ -155,7 +155,9 @@ class Order:
     """The sender of a model signal."""
 
 
-@pytest.mark.parametrize("name", ["pre_save", "post_save", "pre_delete", "post_delete"])
+@pytest.mark.parametrize(
+    "name", ["pre_init", "post_init", "pre_save", "post_save", "pre_delete", "post_delete"]
+)
 def test_a_receiver_for_all_models_gives_one_task(
     shop: Any, make: Any, enqueued: Enqueued, name: str
 ) -> None:

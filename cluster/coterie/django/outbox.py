@@ -23,6 +23,7 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, router, transaction
 from django.db.models import Q
+from django.db.models.base import ModelState
 from django.db.models.functions import Now
 
 from coterie.client.rpc.clock import now_ms
@@ -77,8 +78,8 @@ class _Thread(threading.local):
 _THREAD = _Thread()
 
 
-# The table. A receiver of `post_save` or `post_delete` for all models may enqueue a task, whose row would send the next
-# signal. So write rows only with the functions below, which send none.
+# The table. Its rows must not send Django's model signals, because a receiver for all models may enqueue a task,
+# whose row would send the next signal. So read them with `values_list`, and use the functions below to write them.
 
 
 def _model() -> Any:
@@ -148,6 +149,15 @@ def _finds_table(connection: Any) -> bool:
 def rows_of(config: Config, database: str) -> Any:
     """Return the `QuerySet` of a backend's rows."""
     return _model().objects.using(database).filter(backend=config.tube(config.alias))
+
+
+def _new_row(**values: object) -> Any:
+    """Return an unsaved row. The constructor would send `pre_init` and `post_init`."""
+    model = _model()
+    row = model.__new__(model)
+    defaults = {field.attname: field.get_default() for field in model._meta.concrete_fields}
+    vars(row).update(defaults | values, _state=ModelState())
+    return row
 
 
 def _insert(database: str, row: Any) -> None:
@@ -240,7 +250,7 @@ def add(backend: Any, job: KeyedJob, request: Request, result: Any) -> None:
     config, allowed, transactions = backend.config, databases(), open_transactions()
     if not (allowed and has_table(allowed[0])):
         raise ImproperlyConfigured(f"the table coterie_outbox is missing; {MIGRATE_HINT}")
-    row = _model()(
+    row = _new_row(
         backend=config.tube(config.alias),
         tube=job.tube,
         group=(request.body or {}).get("group", ""),
