@@ -8,7 +8,6 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import UTC
 from functools import partial
-from traceback import format_exception
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -17,7 +16,7 @@ from django.utils import timezone
 
 from coterie.client.rpc.process_name import process_name
 from coterie.django import results
-from coterie.django.compat import Status, base, exceptions, normalize_json, signals
+from coterie.django.compat import Status, exceptions, normalize_json, signals
 from coterie.django.worker import TaskContext
 
 # Both are by result id. Django makes a backend for each thread, and a live server test has several threads.
@@ -92,9 +91,7 @@ def _run(sender: type, result: Any) -> None:
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # noqa: BLE001 - it is the outcome
-        path, traceback = results.path_of(type(error)), "".join(format_exception(error))
-        errors = [base.TaskError(exception_class_path=path, traceback=traceback)]
-        failed = _update(result, status=Status.FAILED, finished_at=timezone.now(), errors=errors)
+        failed = _RESULTS[result.id] = results.failed(result, error)
         # Django's own receiver logs the current exception, so send the signal inside this block.
         signals.task_finished.send(sender, task_result=failed)
     else:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
+from traceback import format_exception
 from typing import Any
 
 import msgspec
@@ -170,6 +171,13 @@ def stored_result(config: Config, job: JobView) -> Any:
         worker_ids=worker_ids(attempts, worker),
     )
     return with_value(result, returned.value)
+
+
+def failed(result: Any, error: BaseException) -> Any:
+    """Return a copy of a `TaskResult` that has just failed with an error."""
+    path, traceback = path_of(type(error)), "".join(format_exception(error))
+    errors = [base.TaskError(exception_class_path=path, traceback=traceback)]
+    return replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=errors)
 
 
 def with_value(result: Any, value: object) -> Any:

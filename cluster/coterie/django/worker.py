@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
 from inspect import iscoroutinefunction
-from traceback import format_exception
 from typing import Any
 
 from django.core.cache import caches, close_caches
@@ -37,8 +36,8 @@ from coterie.client.workers.worker import (
     use_empty_contexts,
 )
 from coterie.django import results
-from coterie.django.calls import bind, call_in
-from coterie.django.compat import Status, base, normalize_json, signals, tasks
+from coterie.django.calls import Call, bind, call_in
+from coterie.django.compat import Status, normalize_json, signals, tasks
 from coterie.django.interruptions import call_task
 from coterie.django.options import Config
 from coterie.errors import CoterieError
@@ -157,7 +156,7 @@ class TaskWorker:
             self._reuse_backends()
         close_old_connections()
         try:
-            return self._attempt(job, result)
+            return self._attempt(job, call, result)
         finally:
             _reset_connections()
 
@@ -190,10 +189,10 @@ class TaskWorker:
             LOG.warning("%s waits for a worker of another version: %s", job, error)
         job.release(delay=delay_ms / 1_000)
 
-    def _attempt(self, job: Job, result: Any) -> object:
+    def _attempt(self, job: Job, call: Call, result: Any) -> object:
         task, hold = result.task, hold_of(inner_of(job))
         options = self._config.options_of(task.queue_name, task.module_path)
-        context = [_context_of(job, result)] if task.takes_context else []
+        context = [_context_of(job, call, result)] if task.takes_context else []
         try:
             if job.failures > options.retries:
                 self._raise_if_timed_out(job)
@@ -219,15 +218,12 @@ class TaskWorker:
         """Send the signal for a task that has failed for good, and log it."""
         # The context of the error has the caches of the task's thread, which may already run the next task.
         self._reuse_backends()
-        path, traceback = results.path_of(type(error)), "".join(format_exception(error))
-        errors = [base.TaskError(exception_class_path=path, traceback=traceback)]
+        failed = results.failed(result, error)
         try:
             # Django's own receiver logs the current exception.
             raise error
         except BaseException:  # noqa: BLE001 - raised above
-            self._send_finished(
-                replace(result, status=Status.FAILED, finished_at=timezone.now(), errors=errors)
-            )
+            self._send_finished(failed)
         _reset_connections()
         if not _django_prints_errors():
             LOG.error(_GIVEN_UP, job, exc_info=error)
@@ -258,9 +254,9 @@ def _reset_connections() -> None:
             connection.set_schema_to_public()
 
 
-def _context_of(job: Job, result: Any) -> TaskContext:
+def _context_of(job: Job, call: Call, result: Any) -> TaskContext:
     """Return the context of a task. After an outage, its job is much newer than its enqueue."""
-    call, created_at, due_at = call_in(job.body), job.created_at, job.due_at
+    created_at, due_at = job.created_at, job.due_at
     # The run of a schedule has no enqueue.
     if call.enqueued_at is not None:
         created_at = call.enqueued_at.astimezone(UTC)
