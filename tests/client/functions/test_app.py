@@ -10,7 +10,7 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import timedelta
@@ -231,7 +231,8 @@ def test_jobs_share_no_context_variables() -> None:
     assert seen == ["none"] * 3
 
 
-def test_an_exception_that_is_a_frozen_dataclass_keeps_its_type() -> None:
+@pytest.mark.parametrize("has_hook", [False, True])
+def test_an_exception_that_is_a_frozen_dataclass_keeps_its_type(has_hook: bool) -> None:
     """`contextmanager` would fail on it, because it sets the traceback."""
 
     @dataclass(frozen=True)
@@ -239,6 +240,8 @@ def test_an_exception_that_is_a_frozen_dataclass_keeps_its_type() -> None:
         pass
 
     app = App("shop")
+    if has_hook:
+        app.around(nullcontext)
 
     @app.job
     def charge() -> None:

@@ -32,8 +32,7 @@ def checked_hook(hook: Hook) -> Hook:
 
 def with_hook(hook: Callable[[], object], hold: Hold, function: Callable[[], object]) -> object:
     """Call a function inside a hook. If it returns a coroutine, return one that leaves the hook at its end."""
-    with ExitStack() as stack:
-        stack.enter_context(_entered(hook, hold))
+    with _enter(hook, hold) as stack:
         result = function()
         if inspect.isawaitable(result):
             return _leave_after(result, stack.pop_all(), hold)
@@ -49,22 +48,22 @@ async def _leave_after(awaitable: Awaitable[object], stack: ExitStack, hold: Hol
         return result
 
 
-@contextmanager
-def _entered(hook: Callable[[], object], hold: Hold) -> Iterator[None]:
-    """Enter a hook, and raise the error of the block even if the hook suppresses it."""
+def _enter(hook: Callable[[], object], hold: Hold) -> ExitStack:
+    """Enter a hook, and return a stack that leaves it. The stack suppresses no error, even if the hook does."""
     returned = hook()
     manager = contextmanager(lambda: returned)() if inspect.isgenerator(returned) else returned
     if not isinstance(manager, AbstractContextManager):
         raise TypeError(
             f"the hook of @app.around returned {manager!r:.100}; add yield where the job should run"
         )
-    raised = None
-    with manager:
-        try:
-            yield
-        except BaseException as error:
+
+    def leave(kind: Any, error: BaseException | None, traceback: Any) -> None:
+        if error is not None:
             # The hook may end a trace, or a scope of Sentry. The error belongs to them, but is logged later.
-            raised, hold.error_context = error, copy_context()
-            raise
-    if raised is not None:
-        raise raised
+            hold.error_context = copy_context()
+        manager.__exit__(kind, error, traceback)
+
+    stack = ExitStack()
+    manager.__enter__()
+    stack.push(leave)
+    return stack
