@@ -54,18 +54,26 @@ def log_in_background() -> None:
         return
     thread, pid = ThreadPoolExecutor(1, "coterie log"), os.getpid()
     waiting: set[Future[None]] = set()
+    has_warned = False
 
     def pass_on(record: logging.LogRecord) -> bool:
         """Return whether the caller has to handle the record itself."""
+        nonlocal has_warned
         # A fork that a job has made does not have the thread.
         if os.getpid() != pid:
             return True
+        # Warn again only after the reader has caught up.
+        has_warned &= bool(waiting)
         if len(waiting) < BACKLOG_MAX or record.levelno >= logging.WARNING:
             try:
                 waiting.add(writing := thread.submit(copy_context().run, LOG.callHandlers, record))
             except RuntimeError:  # The program is ending.
                 return True
             writing.add_done_callback(waiting.discard)
+        elif not has_warned:
+            has_warned = True
+            text = "the log is read too slowly, so lines below WARNING are dropped while %d are waiting"
+            LOG.warning(text, BACKLOG_MAX)
         return False
 
     LOG.addFilter(pass_on)

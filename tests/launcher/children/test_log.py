@@ -125,3 +125,24 @@ def test_a_log_that_nothing_reads_does_not_stop_the_jobs(
     until(lambda: project.tube.job(jobs[-1]).state == "done")
     project.open_gate()
     project.check_exit(worker)
+
+
+def test_the_log_reports_once_that_it_drops_lines(project: Project) -> None:
+    project.at_import(
+        "import functions, logging\n"
+        "from coterie.launcher import worker_output\n"
+        "worker_output.BACKLOG_MAX = 3\n"
+        "logging.basicConfig()\n"
+        "logging.getLogger().handlers[0].addFilter(\n"
+        "    lambda record: 'is done' not in record.msg or not functions.wait_for('gate')\n"
+        ")"
+    )
+    jobs = [project.put("healthy") for _ in range(10)]
+    failing = project.put("fails")
+    worker = project.start("--burst", "--threads", RETRIES="1")
+    until(lambda: project.tube.job(failing).failures)
+    project.open_gate()
+    project.check_exit(worker)
+    assert project.log.count("is done") < len(jobs)
+    assert project.log.count("lines below WARNING are dropped") == 1
+    assert "KeyError: 'bolts'" in project.log
