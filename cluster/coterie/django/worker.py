@@ -244,7 +244,7 @@ def _reset_connections() -> None:
     """Prepare the connections of this thread for its next task."""
     # As after a request. Otherwise, the next task would fail if memcached has closed an idle connection.
     close_caches()
-    # Each task has a new greenlet. With CONN_MAX_AGE, its connections would stay open and unused.
+    # Under gevent, each task has a new greenlet. With CONN_MAX_AGE, its connections would stay open and unused.
     if is_gevent():
         connections.close_all()
     close_old_connections()

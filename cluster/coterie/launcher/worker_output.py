@@ -49,7 +49,7 @@ def log_in_background() -> None:
 
     A job can fill the pipe of the output, and a handler can send mail. In the event loop, that would stop the renewals.
     """
-    # Its threads are greenlets, which cannot be used from the thread of the event loop.
+    # Under gevent, the executor would start a greenlet, which cannot be used from the thread of the event loop.
     if is_gevent():
         return
     thread, pid = ThreadPoolExecutor(1, "coterie log"), os.getpid()

@@ -3,7 +3,7 @@
 msgspec converts each value by the annotation of its parameter. A put decodes its own body as a worker will, so a wrong
 argument is an error in the caller, and not a job that no worker can run.
 
-A put also compares what it has decoded with what it was given, part by part. Each part must arrive as an equal value,
+A put also compares each decoded argument with the original, part by part. Each part must arrive as an equal value,
 unless it is a JSON value that its annotation converts, such as text for a UUID.
 """
 
@@ -229,7 +229,7 @@ def _decode_other(kind: Any, value: Any) -> object:
 
 
 def _first_change(sent: Any, arrived: Any, is_precise: Precision) -> tuple[Any, Any] | None:
-    """Return the first part of a value that has changed, and what it has become.
+    """Return the first part of a value that has changed, together with its new value.
 
     Args:
         is_precise: for the annotation of the nearest parameter or field.

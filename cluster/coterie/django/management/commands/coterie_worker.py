@@ -95,14 +95,14 @@ class Command(BackendCommand):
             worker_output.log_in_background()
         if not options["threads"]:
             self._use_children(worker.job_worker)
-        # This also waits for the end of an outage.
+        # If the worker starts during an outage, it repeats this step. So the steps below find a cluster that responds.
         before_run(inner, BackendDeclarations(backend.config, backend.client).create_missing)
         self.stdout.write(f"Running the tasks of: {', '.join(queues)}")
         self.stdout.flush()
         if options["batch"]:
             # The worker could end before the relay has looked.
             before_run(inner, backend.relay.put_all)
-        # Not earlier: a batch would miss the rows that the relay has claimed.
+        # If the relay started before `put_all`, it could claim rows, and a batch could end before they are put.
         relaying = ExitStack()
         before_run(inner, lambda: relaying.enter_context(backend.relay.running()))
         code = 1
