@@ -1,6 +1,9 @@
 """The table of the outbox."""
 
+from typing import Self
+
 from django.db import models
+from django.db.models.base import ModelState
 
 
 class OutboxTask(models.Model):
@@ -38,3 +41,11 @@ class OutboxTask(models.Model):
             models.Index(fields=["backend", "tube", "id"], name="coterie_outbox_tube"),
             models.Index(fields=["group", "id"], name="coterie_outbox_group"),
         )
+
+    @classmethod
+    def without_signals(cls, **values: object) -> Self:
+        """Return an unsaved row. The constructor would send `pre_init` and `post_init`."""
+        row: Self = cls.__new__(cls)
+        defaults = {field.attname: field.get_default() for field in cls._meta.concrete_fields}
+        row.__dict__.update(defaults | values, _state=ModelState())
+        return row

@@ -23,7 +23,6 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, router, transaction
 from django.db.models import Q
-from django.db.models.base import ModelState
 from django.db.models.functions import Now
 
 from coterie.client.rpc.clock import now_ms
@@ -151,15 +150,6 @@ def rows_of(config: Config, database: str) -> Any:
     return _model().objects.using(database).filter(backend=config.tube(config.alias))
 
 
-def _new_row(**values: object) -> Any:
-    """Return an unsaved row. The constructor would send `pre_init` and `post_init`."""
-    model = _model()
-    row = model.__new__(model)
-    defaults = {field.attname: field.get_default() for field in model._meta.concrete_fields}
-    vars(row).update(defaults | values, _state=ModelState())
-    return row
-
-
 def _insert(database: str, row: Any) -> None:
     """Insert a row, and set its id."""
     table = _model().objects.using(database)
@@ -250,7 +240,7 @@ def add(backend: Any, job: KeyedJob, request: Request, result: Any) -> None:
     config, allowed, transactions = backend.config, databases(), open_transactions()
     if not (allowed and has_table(allowed[0])):
         raise ImproperlyConfigured(f"the table coterie_outbox is missing; {MIGRATE_HINT}")
-    row = _new_row(
+    row = _model().without_signals(
         backend=config.tube(config.alias),
         tube=job.tube,
         group=(request.body or {}).get("group", ""),
