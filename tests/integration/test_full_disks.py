@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from coterie.storage.disk import OsDisk
+from coterie.storage.snapshots import SnapshotStore
+from coterie.wire.frames import SnapshotHead
 from jepsen.progress import until
 from tests.integration.cluster import Cluster, Reply, started
 
@@ -63,3 +68,28 @@ async def test_a_node_starts_after_a_snapshot_has_filled_its_disk(folder: Path) 
         with pytest.raises(OSError, match="No space left"):
             (folder / "n1" / "snapshot-9-1.dump.tmp").write_bytes(bytes(32 << 20))
         await cluster.repair()
+
+
+@pytest.mark.parametrize("step", ["start", "old snapshot", "another transfer", "another attempt"])
+def test_the_space_of_a_deleted_snapshot_can_be_used_at_once(folder: Path, step: str) -> None:
+    """Two snapshots do not fit. A thread that frees the space may run much later, so here none runs."""
+    head, state = SnapshotHead(9, 1), [bytes(1 << 20)] * 14
+    with (
+        contextlib.closing(OsDisk(folder / "n1")) as disk,
+        mock.patch("coterie.storage.disk.in_thread", [].append),
+    ):
+        store = SnapshotStore(disk)
+        if step == "old snapshot":
+            store.write(SnapshotHead(8, 1), [])
+            (disk.path / "snapshot-7-1.snap").write_bytes(b"".join(state))
+        else:
+            head = store.prepare(head, state)
+        if step == "another transfer":
+            data = disk.read("snapshot-9-1.dump.tmp")
+            (disk.path / "snapshot-9-1.dump.tmp").unlink()
+            store.begin(head).append(0, data[:-1])
+            assert store.begin(head).append(0, data) == head.size
+            return
+        if step != "another attempt":
+            store = SnapshotStore(disk)
+        assert store.write(head, state) == store.latest

@@ -19,6 +19,7 @@ from coterie.api.sessions import KeepAlive, OpenSession
 from coterie.config.loading import load
 from coterie.config.settings import ConfigError
 from coterie.machine.kernel.accounts import OBJECT_BYTES
+from coterie.machine.machine import Machine
 from coterie.wire.frames import MembersRequest, Storage
 from tests.node.nodes import Ask, Make, Nodes
 
@@ -29,7 +30,7 @@ SMALL = 90 * MB
 
 
 def fill(nodes: Nodes, name: str, error: type[Exception], share: float) -> None:
-    """Let a node report that it uses or needs this share of its free disk space; above 0.8, also too much memory."""
+    """Let a node report that its log needs this share of its free disk space; above 0.8, also too much memory."""
     if error is errors.MemoryFull:
         nodes.memory[name] = 1.1 + share
     else:
@@ -44,11 +45,11 @@ def change(nodes: Nodes, action: str, name: str) -> None:
 
 
 @pytest.mark.parametrize("error", [errors.MemoryFull, errors.DiskFull])
-@pytest.mark.parametrize(("share", "is_open"), [(0.85, True), (0.95, False)])
+@pytest.mark.parametrize(("share", "is_open"), [(0.85, True), (0.99, True), (1.05, False)])
 def test_a_full_voter_stops_growth_on_all_nodes(
     make: Make, error: type[Exception], share: float, is_open: bool
 ) -> None:
-    """Above 80 %, jobs are refused, and above 90 % of a disk, locks. Commands that free space are accepted."""
+    """Above 80 %, jobs are refused, and locks if the log does not fit on a disk. Commands that free space are accepted."""
     nodes = make(memory_max=1_000 * MB)
     nodes.elect()
     session = nodes.session("c")
@@ -65,6 +66,39 @@ def test_a_full_voter_stops_growth_on_all_nodes(
     fill(nodes, "b", error, 0.5)
     nodes.answer(nodes.submit("c", PUT))
     assert nodes.nodes["c"].status().why_full is None
+
+
+@pytest.mark.parametrize(
+    ("other_files_mb", "written_mb", "log_mb", "is_refused"),
+    [
+        *((0, written, log, "nothing") for written in (0, 180, 360) for log in (0, 64)),
+        *((180, written, 64, "data") for written in (0, 360)),
+        (300, 0, 0, "data"),
+        # This snapshot does not fit, and has taken the room of the log.
+        (300, 300, 0, "data and leases"),
+    ],
+)
+def test_a_backlog_beside_a_snapshot_in_progress(
+    make: Make,
+    monkeypatch: pytest.MonkeyPatch,
+    other_files_mb: int,
+    written_mb: int,
+    log_mb: int,
+    is_refused: str,
+) -> None:
+    """The state uses 36 % of the disk. The written parts of the next snapshot and of the log count only once."""
+    nodes = make()
+    nodes.elect()
+    session = nodes.session("c")
+    monkeypatch.setattr(Machine, "bytes_max", 360 * MB)
+    free_mb = 1_000 - 360 - other_files_mb - written_mb - log_mb
+    nodes.storage["b"] = Storage(
+        1_000 * MB, free_mb * MB, log_mb * MB, 360 * MB, 0, temporary_bytes=written_mb * MB
+    )
+    nodes.run(2.0)
+    for kind, command in ("data", PUT), ("leases", AcquireLock(session, "door")):
+        with pytest.raises(errors.DiskFull) if kind in is_refused else contextlib.nullcontext():
+            nodes.answer(nodes.submit("c", command))
 
 
 def test_a_full_cluster_can_pause_a_room_but_not_add_one(make: Make) -> None:
@@ -156,7 +190,7 @@ def test_a_hold_can_be_fetched_although_a_disk_is_full(make: Make) -> None:
 
     session = send(OpenSession("nonce", 3_600_000)).session
     granted = send(AcquireLock(session, "a", hold=1))
-    fill(nodes, "b", errors.DiskFull, 0.99)
+    fill(nodes, "b", errors.DiskFull, 1.05)
     assert send(AcquireLock(session, "a", hold=1)) == granted
     with pytest.raises(errors.DiskFull):
         send(AcquireLock(session, "b", hold=2))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from msgspec.structs import replace
@@ -15,6 +16,8 @@ from coterie.machine.invariants import summary
 from coterie.node.capacity import measure_storage
 from coterie.replication.base import EngineSettings
 from coterie.storage.disk import OsDisk
+from coterie.storage.snapshots import SnapshotStore
+from coterie.wire.frames import SnapshotHead
 from tests.node.nodes import Make, Nodes
 
 OFTEN = EngineSettings(snapshot_entries=10)
@@ -54,6 +57,24 @@ def test_an_unreadable_snapshot_replaces_nothing(
     assert nodes["b"].machine.counts().jobs == 60
     assert engine.snapshot_error is None
     assert engine.first_index > before[1]
+
+
+def test_the_files_of_a_snapshot_in_progress_are_temporary(make: Make, tmp_path: Path) -> None:
+    """So is the previous snapshot, until a thread has freed its space."""
+    engine, works = make().elect().engine, []
+    with (
+        contextlib.closing(OsDisk(tmp_path)) as disk,
+        mock.patch("coterie.storage.disk.in_thread", works.append),
+    ):
+        store = SnapshotStore(disk)
+        old = store.write(SnapshotHead(8, 1), [bytes(3 << 20)])
+        assert measure_storage(engine, disk).temporary_bytes == 0
+        new = store.prepare(SnapshotHead(9, 1), [bytes(4 << 20)])
+        assert measure_storage(engine, disk).temporary_bytes == new.size
+        store.adopt(new)
+        assert measure_storage(engine, disk).temporary_bytes == old.size
+        works.pop()()
+        assert measure_storage(engine, disk).temporary_bytes == 0
 
 
 @pytest.mark.parametrize("name", "ab")

@@ -248,12 +248,13 @@ def test_the_space_of_a_large_file_is_freed_by_another_thread(tmp_path: pathlib.
     with (tmp_path / "large").open("rb") as large:
         with mock.patch("coterie.storage.disk.in_thread", works.append):
             for name in "small", "large", "linked":
-                disk.unlink(name)
+                disk.unlink(name, frees_later=True)
         assert (disk.names(), os.fstat(large.fileno()).st_size) == (["copy"], 20 << 20)
+        assert disk.unfreed_bytes() == 20 << 20
         [free] = works
         free()
         assert os.fstat(large.fileno()).st_size <= 8 << 20
-    assert disk.size("copy") == 20 << 20
+    assert (disk.size("copy"), disk.unfreed_bytes()) == (20 << 20, 0)
     disk.close()
 
 

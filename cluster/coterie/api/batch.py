@@ -16,7 +16,16 @@ from coterie.api import holds, limits, revocations
 from coterie.api.jobs import ReserveJob, ReserveJobs
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.schema import base
-from coterie.api.schema.base import Command, GrantId, Outcome, Queued, Refusal, Void, declared
+from coterie.api.schema.base import (
+    Command,
+    GrantId,
+    Outcome,
+    Queued,
+    Refusal,
+    Space,
+    Void,
+    declared,
+)
 from coterie.api.schema.operations import BODY_BYTES_LIMIT, Body, Operation
 from coterie.api.tasks import Work
 from coterie.api.tickets import ClaimTicket
@@ -62,8 +71,8 @@ class Batch(Command, frozen=True, tag=150):
     atomic: bool = False
 
     @property
-    def disk_share_max(self) -> float:  # type: ignore[override]  # that of its commands
-        return min(command.disk_share_max for command in self.commands)
+    def needs_space(self) -> Space:  # type: ignore[override]  # that of its commands
+        return max(command.needs_space for command in self.commands)
 
     @property
     def renews(self) -> bool:  # type: ignore[override]  # that of its commands

@@ -73,7 +73,8 @@ class Storage(msgspec.Struct, frozen=True):
 
     `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its
     log, and tries again. `missing_file` is null unless a file of the data folder was deleted or replaced while
-    the node runs: it still serves, but cannot restart.
+    the node runs: it still serves, but cannot restart. `temporary_bytes` are in use only until the snapshot in
+    progress has replaced the previous one.
     """
 
     disk_bytes: Count
@@ -83,6 +84,7 @@ class Storage(msgspec.Struct, frozen=True):
     snapshot_at_ms: Count | None
     snapshot_error: str | None = None
     missing_file: str | None = None
+    temporary_bytes: Count = 0
 
 
 class LimitReached(msgspec.Struct, frozen=True):

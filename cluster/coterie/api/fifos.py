@@ -15,8 +15,6 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api.schema.base import (
-    DATA_DISK_SHARE,
-    OBJECT_DISK_SHARE,
     Command,
     GrantId,
     NotFound,
@@ -24,6 +22,7 @@ from coterie.api.schema.base import (
     Outcome,
     QueueFull,
     Refusal,
+    Space,
     StaleToken,
     Verb,
 )
@@ -70,7 +69,7 @@ class CreateFifo(Command, frozen=True, tag=50):
     """
 
     adds: ClassVar[str] = "fifos"
-    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.SNAPSHOT
     verb: ClassVar[Verb] = "admin"
     internal: ClassVar[tuple[str, ...]] = ("drops_tickets",)
 
@@ -106,7 +105,7 @@ class JoinFifo(Command, frozen=True, tag=52):
     """
 
     adds: ClassVar[str] = "fifo tickets"
-    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.LOG
     internal: ClassVar[tuple[str, ...]] = ("lenient",)
 
     fifo: Name

@@ -17,13 +17,13 @@ from coterie.api import limits
 from coterie.api.failures import AttemptError, Failure, LastError
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import (
-    DATA_DISK_SHARE,
     Command,
     GrantId,
     NotFound,
     Outcome,
     QueueFull,
     Refusal,
+    Space,
     StaleToken,
     Value,
     Verb,
@@ -211,7 +211,7 @@ class PutJob(Command, frozen=True, tag=80):
     """
 
     adds: ClassVar[str] = "jobs"
-    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.SNAPSHOT
     internal: ClassVar[tuple[str, ...]] = ("in_put_order", "overdue_ms", "is_id", "counts_downtime")
 
     tube: Name

@@ -16,13 +16,13 @@ from coterie.api import limits
 from coterie.api.holds import HoldNumber, Poll, WasRevoked
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import (
-    OBJECT_DISK_SHARE,
     Command,
     GrantId,
     NotHolder,
     Occupied,
     Outcome,
     QueueFull,
+    Space,
     StaleToken,
     Value,
     Withdrawn,
@@ -85,7 +85,7 @@ class AcquireLock(Command, frozen=True, tag=5):
 
     kind: ClassVar[str] = "lock"
     adds: ClassVar[str] = "lock"
-    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.LOG
     may_open_session: ClassVar[bool] = True
 
     session: SessionId
@@ -141,7 +141,7 @@ class AcquireLocks(Command, frozen=True, tag=30):
 
     kind: ClassVar[str] = "lock"
     adds: ClassVar[str] = "lock"
-    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.LOG
 
     session: SessionId
     locks: Annotated[tuple[tuple[Name, bool], ...], _Several]

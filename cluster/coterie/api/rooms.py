@@ -13,12 +13,12 @@ from msgspec import Meta
 
 from coterie.api import limits
 from coterie.api.schema.base import (
-    DATA_DISK_SHARE,
     Command,
     NotFound,
     Outcome,
     QueueFull,
     Refusal,
+    Space,
     Value,
     Verb,
 )
@@ -122,7 +122,7 @@ class SetRoom(Command, frozen=True, tag=70):
     """
 
     adds: ClassVar[str] = "rooms"
-    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.SNAPSHOT
     verb: ClassVar[Verb] = "admin"
     internal: ClassVar[tuple[str, ...]] = ("check_every_ms", "only_new", "seed", "secret")
     settings: ClassVar[Settings] = Settings(

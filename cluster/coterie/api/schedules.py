@@ -29,12 +29,12 @@ from coterie.api.jobs import (
     Ttr,
 )
 from coterie.api.schema.base import (
-    DATA_DISK_SHARE,
     Command,
     NotFound,
     Outcome,
     QueueFull,
     Refusal,
+    Space,
     Value,
     Verb,
 )
@@ -126,7 +126,7 @@ class SetSchedule(Command, frozen=True, tag=210):
     """Create a schedule, or change its settings."""
 
     adds: ClassVar[str] = "schedules"
-    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.SNAPSHOT
     settings: ClassVar[Settings] = Settings(
         "paused",
         *(f"timing.{name}" for name in ("every_ms", "start_ms", "cron", "timezone", "overlap")),

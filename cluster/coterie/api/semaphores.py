@@ -14,8 +14,6 @@ from coterie.api import limits
 from coterie.api.holds import HoldNumber, WasRevoked
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import (
-    DATA_DISK_SHARE,
-    OBJECT_DISK_SHARE,
     Command,
     GrantId,
     NotFound,
@@ -24,6 +22,7 @@ from coterie.api.schema.base import (
     Outcome,
     QueueFull,
     Refusal,
+    Space,
     StaleToken,
     Verb,
 )
@@ -74,7 +73,7 @@ class SetSemaphore(Command, frozen=True, tag=20):
     """
 
     adds: ClassVar[str] = "semaphores"
-    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.SNAPSHOT
     verb: ClassVar[Verb] = "admin"
 
     name: Name
@@ -98,7 +97,7 @@ class AcquireSemaphore(Command, frozen=True, tag=22):
 
     kind: ClassVar[str] = "semaphore"
     adds: ClassVar[str] = "semaphore"
-    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.LOG
     may_open_session: ClassVar[bool] = True
 
     session: SessionId

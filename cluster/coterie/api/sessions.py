@@ -13,11 +13,11 @@ from msgspec import Meta
 from coterie.api import limits
 from coterie.api.revocations import Force, Reason, Revoked, RevokedGrant, RevokeStatus
 from coterie.api.schema.base import (
-    OBJECT_DISK_SHARE,
     SESSION_GONE,
     Command,
     Outcome,
     QueueFull,
+    Space,
     Verb,
 )
 from coterie.api.schema.fields import (
@@ -96,7 +96,7 @@ class OpenSession(Command, frozen=True, tag=1):
     """
 
     adds: ClassVar[str] = "sessions"
-    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.LOG
     texts: ClassVar[tuple[str, ...]] = ("nonce", "name")
     internal: ClassVar[tuple[str, ...]] = ("sweep_ms", "ksuid")
 

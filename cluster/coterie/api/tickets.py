@@ -17,8 +17,6 @@ from coterie.api import limits
 from coterie.api.holds import HoldNumber, Poll, WasRevoked
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import (
-    DATA_DISK_SHARE,
-    OBJECT_DISK_SHARE,
     Command,
     GrantId,
     NotFound,
@@ -27,6 +25,7 @@ from coterie.api.schema.base import (
     Outcome,
     QueueFull,
     Refusal,
+    Space,
     StaleToken,
     Value,
     Verb,
@@ -97,7 +96,7 @@ class IssueTicket(Command, frozen=True, tag=40):
     """
 
     adds: ClassVar[str] = "tickets"
-    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.SNAPSHOT
     internal: ClassVar[tuple[str, ...]] = ("refresh",)
 
     session: SessionId
@@ -115,7 +114,7 @@ class IssuePermanentTicket(Command, frozen=True, tag=46):
     """Issue a ticket that needs no session, or change it; see `IssueTicket`."""
 
     adds: ClassVar[str] = "tickets"
-    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.SNAPSHOT
     verb: ClassVar[Verb] = "admin"
 
     name: Name
@@ -269,7 +268,7 @@ class LockResource(Command, frozen=True, tag=44):
     """Lock a resource. If the session already holds the lock, it gets the same grant again."""
 
     adds: ClassVar[str] = "ticket"
-    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
+    needs_space: ClassVar[Space] = Space.LOG
 
     session: SessionId
     name: Name

@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from coterie.api.batch import Batch
-from coterie.api.schema.base import DATA_DISK_SHARE, OBJECT_DISK_SHARE, Command, MemoryShareUsed
+from coterie.api.schema.base import Command, MemoryShareUsed, Space
 from coterie.errors import DiskFull, MemoryFull, MemoryShareExceeded, Overloaded
 from coterie.machine.kernel.accounts import UNSHARED, NoRoom
 from coterie.machine.machine import Machine
@@ -25,7 +25,7 @@ from coterie.node.settings import NodeSettings
 from coterie.replication.engine import Engine
 from coterie.storage import identity
 from coterie.storage.disk import OsDisk
-from coterie.storage.snapshots import JOURNAL_ROOM_BYTES
+from coterie.storage.snapshots import JOURNAL_ROOM_BYTES, unfinished_bytes
 from coterie.wire.frames import Storage
 
 logger = logging.getLogger(__name__)
@@ -46,8 +46,8 @@ _CHILD_BYTES = 32 << 20
 _RESIDENT_MAX = 1.9
 """The last guard, as a multiple of `memory_max`: for the resident memory and that child together."""
 
-_MEMORY_SEVERITY = OBJECT_DISK_SHARE
-"""The severity of a lack of memory: it refuses data, but not yet small objects such as locks."""
+_DISK_SHARE_MAX = 0.8
+"""Data is refused while the log and the next snapshot need more than this share of the free disk space."""
 
 
 def quota_of(memory_max: int, snapshot_bytes: int) -> int:
@@ -89,14 +89,9 @@ class Report(NamedTuple):
 
 
 class _Shortage(NamedTuple):
-    """A node that has too little memory or disk space for new data.
+    """A node that has too little memory or disk space for a snapshot, or even for its log."""
 
-    Attributes:
-        severity: commands whose `disk_share_max` is below this are refused. For a disk, it is the share of the
-            free space that the log and the next snapshot need.
-    """
-
-    severity: float
+    lacks: Space
     node: str
     error: type[MemoryFull | DiskFull]
     advice: str
@@ -136,7 +131,7 @@ class Capacity:
         # Only growth is refused: programs must still be able to declare their objects again, and operators to pause a room.
         if (
             shortage
-            and shortage.severity > command.disk_share_max
+            and command.needs_space >= shortage.lacks
             and (type(command) is Batch or accounts.grows(command, principal))
         ):
             raise shortage.error(shortage.advice)
@@ -194,9 +189,9 @@ class Capacity:
             node for node in voters if node in reports and reports[node].has_long_log
         ]
         shortages = [*self._shortages(reports, machine.bytes_max)]
-        self._shortage = max(
+        self._shortage = min(
             (one for one in shortages if one.node in voters),
-            key=attrgetter("severity"),
+            key=attrgetter("lacks"),
             default=None,
         )
         why_full, used = self.why_full, machine.core.accounts.object_bytes
@@ -225,17 +220,24 @@ class Capacity:
                     f"node {node} uses {memory:.0%} of its memory_max, which leaves no room for a snapshot; "
                     "restart it, delete jobs or other objects, or give it more memory"
                 )
-                yield _Shortage(_MEMORY_SEVERITY, node, MemoryFull, advice)
-            if disk is not None:
-                # The files shrink only with the next snapshot, but deletions must count immediately.
-                snapshot_bytes = min(state_bytes, (disk.snapshot_bytes or 0) + disk.log_bytes)
-                needed = snapshot_bytes + self._log_bytes + JOURNAL_ROOM_BYTES
-                if (share := needed / max(disk.disk_free_bytes, 1)) > DATA_DISK_SHARE:
-                    advice = (
-                        f"node {node} needs its free disk space for the log and the next snapshot; "
-                        "delete jobs or other objects, or give it a larger disk"
-                    )
-                    yield _Shortage(share, node, DiskFull, advice)
+                yield _Shortage(Space.SNAPSHOT, node, MemoryFull, advice)
+            if disk is not None and (lacks := self._lacking_space(disk, state_bytes)):
+                advice = (
+                    f"node {node} needs its free disk space for the log and the next snapshot; "
+                    "delete jobs or other objects, or give it a larger disk"
+                )
+                yield _Shortage(lacks, node, DiskFull, advice)
+
+    def _lacking_space(self, disk: Storage, state_bytes: int) -> Space:
+        """Return what a disk has no room for. The written parts of the log and the next snapshot count only once."""
+        for_log = max(0, self._log_bytes - disk.log_bytes) + JOURNAL_ROOM_BYTES
+        if for_log > disk.disk_free_bytes:
+            return Space.LOG
+        # The files shrink only with the next snapshot, but deletions must count immediately.
+        for_snapshot = min(state_bytes, (disk.snapshot_bytes or 0) + disk.log_bytes)
+        available = disk.disk_free_bytes + disk.temporary_bytes
+        fits = for_log + for_snapshot <= _DISK_SHARE_MAX * available
+        return Space.NONE if fits else Space.SNAPSHOT
 
 
 def measure_storage(engine: Engine, disk: OsDisk) -> Storage | None:
@@ -243,8 +245,11 @@ def measure_storage(engine: Engine, disk: OsDisk) -> Storage | None:
     snapshot, names = engine.snapshots.latest, [identity.FILE_NAME, *engine.journal.file_names]
     if snapshot is not None:
         names.append(f"snapshot-{snapshot.index}-{snapshot.term}.snap")
+    # Other threads and processes change these numbers. In this order, no byte is missing from all of them.
     try:
+        unfreed_bytes = disk.unfreed_bytes()
         used_bytes, free_bytes = disk.usage()
+        temporary_bytes = unfreed_bytes + unfinished_bytes(disk)
         files = {name: disk.find(name) for name in names}
     except OSError:
         return None
@@ -257,4 +262,5 @@ def measure_storage(engine: Engine, disk: OsDisk) -> Storage | None:
         snapshot_at_ms=None if snapshot_file is None else int(snapshot_file.st_mtime * 1_000),
         snapshot_error=engine.snapshot_error,
         missing_file=next((name for name, found in files.items() if found is None), None),
+        temporary_bytes=temporary_bytes,
     )

@@ -18,7 +18,7 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from coterie.storage.disk import close_unnamed, sync
+from coterie.storage.disk import UnnamedFile, sync
 from coterie.storage.snapshots import (
     Dump,
     SnapshotCorrupt,
@@ -164,7 +164,7 @@ class BackupStream:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
         if self.spool:
-            close_unnamed(self.spool)
+            UnnamedFile(self.spool).close()
             self.spool = None
 
     def close(self) -> None:

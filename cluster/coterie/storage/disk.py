@@ -140,8 +140,13 @@ class Disk(Protocol):
     def rename(self, old: str, new: str) -> None:
         """Rename a file, replacing an existing one. Durable after `sync_directory`."""
 
-    def unlink(self, name: str) -> None:
-        """Remove a file. Durable after `sync_directory`. Its space may become free a little later."""
+    def unlink(self, name: str, *, frees_later: bool = False) -> None:
+        """Remove a file. Durable after `sync_directory`.
+
+        Args:
+            frees_later: do not wait until its space is free, which takes 200 ms and more for a large file.
+                Use it only if the next write does not need that space.
+        """
 
     def sync_directory(self) -> None:
         """Return when all created, renamed and removed files so far are durable."""
@@ -150,24 +155,34 @@ class Disk(Protocol):
         """Return the space available to unprivileged processes."""
 
 
-def close_unnamed(file: BinaryIO) -> None:
-    """Close a file that has no name any more; a large one in a thread.
+class UnnamedFile:
+    """An open file that has no name any more. The system frees its space when it is closed.
 
-    The system then frees its space, and needs 200 ms and more for a large snapshot or backup.
+    Attributes:
+        size: the bytes that are not free yet.
     """
-    found = os.fstat(file.fileno())
 
-    def free() -> None:
-        with file:
-            # In steps, because a sync of the journal may have to wait for one.
-            for size in range(found.st_size, 0, -_FREED_STEP_BYTES):
-                file.truncate(size)
+    def __init__(self, file: BinaryIO) -> None:
+        found = os.fstat(file.fileno())
+        self._file = file
+        # If an operator has made another link to the file, it must stay whole.
+        self.size = 0 if found.st_nlink else found.st_size
 
-    # An operator may have made another link to it.
-    if found.st_size >= _LARGE_FILE_BYTES and not found.st_nlink:
-        in_thread(free)
-    else:
-        file.close()
+    def close(self) -> None:
+        """Close it; a large file in a thread, because a snapshot or a backup takes 200 ms and more."""
+        if self.size >= _LARGE_FILE_BYTES:
+            in_thread(self._free)
+        else:
+            self._free()
+
+    def _free(self) -> None:
+        try:
+            with self._file:
+                # In steps, because a sync of the journal may have to wait for one.
+                while self.size > _FREED_STEP_BYTES:
+                    self.size = self._file.truncate(self.size - _FREED_STEP_BYTES)
+        finally:
+            self.size = 0
 
 
 class OsDisk:
@@ -191,6 +206,7 @@ class OsDisk:
         self.opened: dict[str, _OsFile] = {}
         # The sizes of the other files, since `find` has first seen them; -1 for a damaged one.
         self._sizes: dict[str, int] = {}
+        self._unlinked: list[UnnamedFile] = []
         with self._fatal("open", "directory"):
             self._path.mkdir(parents=True, exist_ok=True)
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
@@ -299,18 +315,21 @@ class OsDisk:
         with self._fatal("rename", old):
             self._at(old).replace(self._at(new))
 
-    def unlink(self, name: str) -> None:
+    def unlink(self, name: str, *, frees_later: bool = False) -> None:
         """See `Disk`."""
         self.check()
         path, file = self._at(name), None
-        with contextlib.suppress(OSError):
-            file = path.open("r+b")
+        if frees_later:
+            with contextlib.suppress(OSError):
+                file = path.open("r+b")
         try:
             with self._fatal("unlink", name):
                 path.unlink()
         finally:
             if file is not None:
-                close_unnamed(file)
+                unnamed = UnnamedFile(file)
+                self._unlinked = [*(one for one in self._unlinked if one.size), unnamed]
+                unnamed.close()
 
     def sync_directory(self) -> None:
         """See `Disk`."""
@@ -332,6 +351,10 @@ class OsDisk:
         """Return the used and the available bytes of the file system, even if the directory was deleted."""
         found = os.fstatvfs(self._lock)
         return (found.f_blocks - found.f_bfree) * found.f_frsize, found.f_bavail * found.f_frsize
+
+    def unfreed_bytes(self) -> int:
+        """Return the space of the removed files that is not free yet; see `unlink`."""
+        return sum(file.size for file in self._unlinked)
 
     def find(self, name: str) -> os.stat_result | None:
         """Return the status of a file; None if it was deleted, or another process has changed it."""

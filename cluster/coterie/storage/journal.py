@@ -491,7 +491,7 @@ class Journal(list["Entry"]):
         """
         segments = self._segments
         while len(segments) > 1 and segments[0][1] < self._first_kept:
-            self._disk.unlink(_segment_name(segments[0][0]))
+            self._disk.unlink(_segment_name(segments[0][0]), frees_later=True)
             del segments[0]
 
     # ---- recovery ---------------------------------------------------------------------------

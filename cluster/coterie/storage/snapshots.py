@@ -314,7 +314,7 @@ class SnapshotStore:
         """
         for snapshot in [*self._kept]:
             if snapshot != self._latest and snapshot not in self._holds:
-                self._disk.unlink(self._kept.pop(snapshot))
+                self._disk.unlink(self._kept.pop(snapshot), frees_later=True)
 
     def _name_of(self, snapshot: SnapshotHead) -> str:
         name = self._kept.get(snapshot)
@@ -595,9 +595,20 @@ def _adopt(store: SnapshotStore, prepared: SnapshotHead) -> SnapshotHead:
 
 def remove_unfinished(disk: Disk) -> None:
     """Remove the temporary files of snapshots that an earlier process did not finish."""
-    for name in disk.names():
-        if name.startswith("snapshot-") and name.endswith(".tmp"):
-            disk.unlink(name)
+    for name in _unfinished(disk):
+        disk.unlink(name)
+
+
+def unfinished_bytes(disk: Disk) -> int:
+    """Return the size of the snapshots that are being written or received."""
+    try:
+        return sum(map(disk.size, _unfinished(disk)))
+    except DiskFailed:
+        return 0  # A child process has just removed its file, or an operator the folder.
+
+
+def _unfinished(disk: Disk) -> list[str]:
+    return [name for name in disk.names() if name.startswith("snapshot-") and name.endswith(".tmp")]
 
 
 def _dump_name(head: SnapshotHead) -> str:

@@ -198,7 +198,7 @@ class SimDisk:
         self._live[new] = inode
         self._undone.append((old, new, inode))
 
-    def unlink(self, name: str) -> None:
+    def unlink(self, name: str, *, frees_later: bool = False) -> None:
         """Remove a file; not durable yet."""
         self._find(name)
         self.stop_here(f"unlink of {name}")

@@ -43,12 +43,12 @@ from coterie.api.schedules import (
     Timing,
 )
 from coterie.api.schema.base import (
-    DATA_DISK_SHARE,
     Command,
     MemoryShareUsed,
     Outcome,
     QueueFull,
     Refusal,
+    Space,
 )
 from coterie.api.semaphores import AcquireSemaphore, DeleteSemaphore, SetSemaphore
 from coterie.api.sessions import (
@@ -121,11 +121,11 @@ def drive() -> Drive:
 
 def test_commands_that_a_full_memory_refuses_declare_what_they_add() -> None:
     for kind in COMMANDS:
-        if kind is not Batch and (kind.adds or kind.disk_share_max < 1):
+        if kind is not Batch and (kind.adds or kind.needs_space):
             assert kind.adds in OBJECT_BYTES, kind
-            assert (
-                kind.disk_share_max > DATA_DISK_SHARE or kind in Machine().core.accounts.growths
-            ), kind
+            assert kind.needs_space < Space.SNAPSHOT or kind in Machine().core.accounts.growths, (
+                kind
+            )
 
 
 @pytest.mark.parametrize("number", range(scaled(4)))
