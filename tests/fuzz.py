@@ -81,7 +81,7 @@ def api(data: bytes) -> None:
         elif isinstance(route, Read):
             replies.encode(
                 route.view(
-                    ReadContext(MACHINE, 0, Usage(), TrendStore(1), lambda *_: None), request
+                    ReadContext(MACHINE, 0, int, Usage(), TrendStore(1), lambda *_: None), request
                 ),
                 is_cbor,
             )

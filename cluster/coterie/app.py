@@ -326,7 +326,9 @@ class App:
                 CLOCKS_S, lambda: log_round_trips(self._node.status().nodes, misfits), stopping
             ),
             _repeat(1.0, self._collect_often, stopping),
-            _repeat(SAMPLE_MS / 1_000, lambda: self._gateway.sample(wall_ms()), stopping),
+            _repeat(
+                SAMPLE_MS / 1_000, lambda: self._gateway.sample(self._node.wall_ms()), stopping
+            ),
             _repeat(15.0, self._collect_old, stopping),
         )
         for watcher in self._watchers:
@@ -433,7 +435,7 @@ def _front_context(config: Config, access: FrontAccess) -> FrontContext:
         client=NodeClient(node, guard=guard),
         sign_in=sign_in if config.access else None,
         clock=monotonic,
-        wall_ms=wall_ms,
+        wall_ms=node.wall_ms,
         random_bytes=secrets.token_bytes,
         version=__version__,
         trusted_proxies=config.trusted_proxies,

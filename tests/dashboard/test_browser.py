@@ -571,7 +571,7 @@ async def test_the_overview_warns_of_a_token_that_expires(
 ) -> None:
     body = {"digest": "0" * 64, "principal": "cron", "roles": [], "ttl": "90d"}
     expires_ms = (await api.call("PUT", "/v1/tokens/a7", body)).body["expires_ms"]
-    monkeypatch.setattr("coterie.host.clock.wall_ms", lambda: expires_ms - 3 * 86_400_000)
+    monkeypatch.setattr(api.node, "wall_ms", lambda: expires_ms - 3 * 86_400_000)
     await page.goto(f"{_url(api)}#/overview")
     await expect(page.get_by_label("Needs attention")).to_contain_text(
         'token a7 of "cron" expires in 3d'

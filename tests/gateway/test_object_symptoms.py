@@ -342,10 +342,9 @@ async def test_why_a_tube_is_behind(
     ],
 )
 async def test_a_warning_needs_the_right_of_the_view(
-    api: Api, make_api: MakeApi, monkeypatch: pytest.MonkeyPatch, right: str, kind: str, view: str
+    api: Api, make_api: MakeApi, right: str, kind: str, view: str
 ) -> None:
     await cause_all(api, "mail")
-    monkeypatch.setattr("coterie.host.clock.wall_ms", api.node.wall_ms)
     _, root = await guarded(make_api, node=api.node)
     ann = await client(root, "ann", f"read {right}/ma")
     bob = await client(root, "bob", f"read {right}/other", "read cluster", "read sessions")

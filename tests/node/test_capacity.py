@@ -238,6 +238,69 @@ def test_the_smallest_voter_limits_the_quota_and_is_named(make: Make) -> None:
         nodes.submit("a", PUT)
 
 
+def with_small_voter_away(make: Make) -> Nodes:
+    """Return a cluster that is too full for c, which has stopped."""
+    nodes = make(memory_max=1_024 * MB)
+    nodes.elect()
+    for _ in range(3):
+        nodes.answer(nodes.submit("a", PutJob("t", bytes(MB))))
+    nodes.restart("c", memory_max=SMALL)
+    nodes.run(2.0)
+    nodes.session("a")
+    nodes.crash("c")
+    nodes.run(30.0)
+    return nodes
+
+
+@pytest.mark.parametrize("restarted", ["", "a", "b", "ab"])
+def test_the_limit_of_an_absent_voter_stays_until_it_is_removed(make: Make, restarted: str) -> None:
+    """It must be able to come back. A node that has never met it keeps the quota of the log."""
+    nodes = with_small_voter_away(make)
+    for name in restarted:
+        nodes.restart(name)
+    nodes.elect()
+    nodes.run(2.0)
+    for name in "ab":
+        nodes.granted(name, nodes.session(name, nonce=name), name)
+        with pytest.raises(errors.MemoryFull, match=r"on c; .*`coterie members remove c`$"):
+            nodes.submit(name, PUT)
+    change(nodes, "remove", "c")
+    for name in "ab":
+        nodes.answer(nodes.submit(name, PUT))
+
+
+def test_the_limit_rises_when_the_absent_voter_returns_with_more_memory(make: Make) -> None:
+    nodes = with_small_voter_away(make)
+    nodes.start("c")
+    nodes.restart("c", memory_max=1_024 * MB)
+    nodes.run(2.0)
+    for name in nodes.names:
+        nodes.answer(nodes.submit(name, PUT))
+
+
+def test_an_absent_learner_limits_nothing(make: Make) -> None:
+    nodes = with_small_voter_away(make)
+    change(nodes, "demote", "c")
+    nodes.answer(nodes.submit("a", PUT))
+
+
+@pytest.mark.parametrize("trouble", ["full disk", "used memory", "long log"])
+def test_a_dead_voter_does_not_stop_the_others(make: Make, trouble: str) -> None:
+    nodes, put = make(memory_max=1_024 * MB), PutJob("t", bytes(5_000))
+    nodes.elect()
+    if trouble == "long log":
+        nodes.storage["c"] = Storage(10_000 * MB, 9_000 * MB, 256 * MB, None, None)
+        nodes.run(2.0)
+    else:
+        fill(nodes, "c", errors.DiskFull if trouble == "full disk" else errors.MemoryFull, 1.05)
+    with pytest.raises(errors.CoterieError, match="node c "):
+        nodes.submit("a", put)
+    nodes.crash("c")
+    nodes.run(10.0)
+    for name in "ab":
+        nodes.answer(nodes.submit(name, put))
+
+
 @pytest.mark.parametrize("access", [False, True])
 def test_the_settings_must_fit_into_memory_max(
     access: bool, monkeypatch: pytest.MonkeyPatch

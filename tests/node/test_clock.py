@@ -60,7 +60,8 @@ def test_a_follower_extrapolates_the_time_only_briefly() -> None:
 class TestWallClock:
     def seen(self, peers: int, *skews_ms: int) -> WallClock:
         """Create a clock at 100 s, with peers whose clocks differ by these values."""
-        wall = WallClock(lambda: 100_000, lambda: 7.0, peers)
+        wall = WallClock(lambda: 100_000, lambda: 7.0)
+        wall.follow(f"n{number}" for number in range(peers))
         for number, skew_ms in enumerate(skews_ms):
             wall.note(f"n{number}", 100_000 + skew_ms)
         return wall
@@ -71,6 +72,8 @@ class TestWallClock:
             (0, (), 100_000),
             (2, (), 100_000),
             (2, (60_000,), 100_000),
+            (2, (-60_000,), 40_000),
+            (4, (-60_000,), 100_000),
             (2, (60_000, 60_100), 160_000),
             (2, (-60_000, -60_100), 40_000),
             (2, (60_000, -60_000), 100_000),
@@ -85,8 +88,23 @@ class TestWallClock:
     def test_ours_counts_unless_most_disagree(
         self, peers: int, skews_ms: tuple[int, ...], shown_ms: int
     ) -> None:
-        """Unknown clocks count as equal to the node's own."""
+        """If the unknown clocks could decide, the earlier time counts."""
         assert self.seen(peers, *skews_ms).now_ms() == shown_ms
+
+    def test_a_single_node_follows_its_clock(self) -> None:
+        times_ms = [100_000]
+        wall = WallClock(lambda: times_ms[0], lambda: 7.0)
+        for times_ms[0] in (100_000, 900_000, 50_000):
+            assert wall.now_ms() == times_ms[0]
+
+    def test_a_clock_that_drifts_does_not_take_the_time_with_it(self) -> None:
+        """One of three voters is absent, and each step is too small to be noticed."""
+        times_ms = [100_000]
+        wall = WallClock(lambda: times_ms[0], lambda: 7.0)
+        wall.follow(["n0", "n1"])
+        for times_ms[0] in range(100_000, 0, -500):
+            wall.note("n0", 100_000)
+            assert abs(wall.now_ms() - 100_000) <= clock.SKEW_MS_MAX
 
     def test_nodes_of_an_older_version_report_no_wall_time(self) -> None:
         """Even if most nodes report nothing, the wall clock is not 1970."""

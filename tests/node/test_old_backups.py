@@ -33,6 +33,7 @@ from coterie.gateway.credentials.principals import Principals
 from coterie.machine import invariants
 from coterie.node.recovery import conversion_notes, read_backup
 from coterie.storage.backups import BackupReader, read_state
+from coterie.testing.local_node import LocalNode
 from tests.cli.running import finish
 from tests.machine.drive import Drive
 from tests.node.test_recovery import restore
@@ -237,7 +238,9 @@ def test_settings(drive: Drive) -> None:
 def test_roles_and_access_tokens(drive: Drive) -> None:
     access = drive.machine.access
     assert {*access.tokens.names} == {"web", "ops", "site", "ci"}
-    principal = Principals([b"secret"], is_on=True).find(access, "Bearer ct_web_" + "a" * 64, ())
+    node = LocalNode()
+    node.machine = drive.machine
+    principal = Principals([b"secret"], is_on=True).find(node, "Bearer ct_web_" + "a" * 64, ())
     assert (principal.name, principal.roles, principal.rate) == ("web", ("shop",), 100)
 
 

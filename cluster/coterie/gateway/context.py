@@ -125,7 +125,7 @@ class Context:
 
     def principal_of(self, authorization: str | None, connection: HttpConnection) -> Principal:
         """Return the principal of a request; see `Principals.find`."""
-        return self.principals.find(self.node.machine.access, authorization, connection.names)
+        return self.principals.find(self.node, authorization, connection.names)
 
     def has_new_rights(self, credentials: Credentials) -> bool:
         """Return whether a token has other rights than before, or is no longer valid."""
@@ -133,7 +133,7 @@ class Context:
         if before is ANYBODY:
             return False
         try:
-            now = self.principals.find(self.node.machine.access, authorization, names)
+            now = self.principals.find(self.node, authorization, names)
         except Problem:
             return True
         return now.rights != before.rights

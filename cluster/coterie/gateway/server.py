@@ -32,7 +32,7 @@ from coterie.gateway.routes import metrics as metric_values
 from coterie.gateway.trends import TrendStore
 from coterie.gateway.web import HttpHandler
 from coterie.host import descriptors
-from coterie.host.clock import monotonic, wall_ms
+from coterie.host.clock import monotonic
 from coterie.net.http import HttpServer, HttpSettings
 from coterie.net.limits import (
     Buffers,
@@ -253,7 +253,12 @@ class Gateway:
         metrics.watch(lambda: metric_values.warning_metrics(self._node))
         metrics.watch(
             lambda: object_metrics(
-                Reading(self._node.machine, self._node.now_ms(), wall_ms(), self._node.stale_ms()),
+                Reading(
+                    self._node.machine,
+                    self._node.now_ms(),
+                    self._node.wall_ms(),
+                    self._node.stale_ms(),
+                ),
                 settings.metrics_objects_max,
             )
         )

@@ -14,5 +14,5 @@ def monotonic() -> float:
 
 
 def wall_ms() -> int:
-    """Return milliseconds since 1970. Only schedules and output for people use it."""
+    """Return milliseconds since 1970 by the clock of this machine. In a node, use `NodeApi.wall_ms` if you can."""
     return time.time_ns() // 1_000_000

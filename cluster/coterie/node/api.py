@@ -114,6 +114,9 @@ class NodeApi(Protocol):
     def now_ms(self) -> int:
         """Return the estimated current cluster time."""
 
+    def wall_ms(self) -> int:
+        """Return the wall time on which the nodes agree, in ms since 1970. The clock of this machine may be wrong."""
+
     def stale_ms(self) -> int | None:
         """Return the maximum age of the local state; None if it is unknown."""
 

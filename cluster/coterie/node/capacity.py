@@ -4,6 +4,9 @@
 machine counts (`machine/kernel/accounts.py`) decide when the quota is full. Resident memory would be a poor measure,
 because it often stays high after a deletion.
 
+The `memory_max` of an absent voter still applies, because that voter must be able to come back. Its disk, its resident
+memory and its log do not count: a dead node must not stop the others.
+
 Resident memory is only checked as a last guard. A node may really use twice its `memory_max`, and that must include
 the child process that writes a snapshot.
 """
@@ -118,7 +121,7 @@ class Capacity:
         # because finding the largest tubes can take 10 ms.
         self._details: dict[bool, str] = {}
         self._was_full = False
-        self._smallest_voters = "all nodes"
+        self._how_to_raise = "raise memory_max on all nodes"
         self._long_logs: list[str] = []
         self.quota = quota_of(settings.memory_max, settings.engine.snapshot_bytes)
         self.promotable: set[str] = set()
@@ -173,17 +176,22 @@ class Capacity:
             return self._describe(names_tubes=False)
         return None
 
-    def update(self, reports: Mapping[str, Report], voters: Collection[str]) -> None:
-        """Use the latest reports of the nodes."""
-        machine = self._machine()
-        quotas = {
-            node: quota_of(one.memory_max, self._settings.engine.snapshot_bytes)
-            for node, one in reports.items()
-        }
-        known = [quotas[node] for node in voters if quotas.get(node)]
-        self.quota = min(known, default=self.quota)
-        smallest = [node for node in voters if quotas.get(node, self.quota) == self.quota]
-        self._smallest_voters = "all nodes" if len(smallest) == len(voters) else ", ".join(smallest)
+    def update(
+        self, reports: Mapping[str, Report], limits: Mapping[str, int], voters: Collection[str]
+    ) -> None:
+        """Use the latest reports of the nodes.
+
+        Args:
+            reports: only the recent ones.
+            limits: the last known `memory_max` of each node, even if it is absent.
+        """
+        machine, snapshot_bytes = self._machine(), self._settings.engine.snapshot_bytes
+        # A voter may have been absent since this node started. The quota of the last entry was small enough for it.
+        quotas = dict.fromkeys(voters, machine.core.accounts.quota)
+        quotas |= {node: quota_of(limit, snapshot_bytes) for node, limit in limits.items()}
+        self.quota = min((quotas[node] for node in voters if quotas[node]), default=self.quota)
+        smallest = [node for node in voters if quotas[node] == self.quota]
+        self._how_to_raise = _how_to_raise(smallest, voters, reports)
         self._details.clear()
         self._long_logs = [
             node for node in voters if node in reports and reports[node].has_long_log
@@ -208,7 +216,7 @@ class Capacity:
 
     def _describe(self, *, names_tubes: bool) -> str:
         text = memory_use.why_full(self._machine(), self.quota, names_tubes=names_tubes)
-        return f"{text}, or raise memory_max on {self._smallest_voters}"
+        return f"{text}, or {self._how_to_raise}"
 
     def _shortages(self, reports: Mapping[str, Report], state_bytes: int) -> Iterator[_Shortage]:
         # At worst, the child that writes a snapshot gets its own copy of the whole state.
@@ -238,6 +246,18 @@ class Capacity:
         available = disk.disk_free_bytes + disk.temporary_bytes
         fits = for_log + for_snapshot <= _DISK_SHARE_MAX * available
         return Space.NONE if fits else Space.SNAPSHOT
+
+
+def _how_to_raise(smallest: list[str], voters: Collection[str], present: Collection[str]) -> str:
+    """Return how an operator gets a larger quota than that of these voters."""
+    names = "all nodes" if len(smallest) == len(voters) else ", ".join(smallest)
+    advice = f"raise memory_max on {names}"
+    if absent := next((node for node in smallest if node not in present), None):
+        advice += (
+            f"; {absent} is unreachable, and its limit applies until it is back "
+            f"or you run `coterie members remove {absent}`"
+        )
+    return advice
 
 
 def measure_storage(engine: Engine, disk: OsDisk) -> Storage | None:

@@ -8,7 +8,7 @@ therefore never expire a session early.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from coterie.host.clock import SKEW_MS_MAX
 
@@ -59,39 +59,44 @@ class FollowerClock:
 
 
 class WallClock:
-    """The wall clock for schedules: this node's own, unless most other nodes disagree with it.
+    """The wall time on which the nodes agree: this node's own, unless it is far from the median of all clocks.
+
+    While a voter is absent, the median may be in doubt. Suppose that two of three nodes are left, and their clocks
+    differ. Then the clock counts that continues the time on which all three had agreed. If neither does, the earlier
+    one counts, because a job that has run early cannot be undone. Followers take the choice of the leader.
+
+    A clock is stored as its *offset* from this node's monotonic clock, in ms, which changes only if that clock is set.
 
     Args:
         wall_ms: returns this node's wall clock in ms since 1970.
         clock: returns monotonic time in seconds.
-        peers: number of other nodes.
     """
 
-    def __init__(self, wall_ms: Callable[[], int], clock: Callable[[], float], peers: int) -> None:
+    def __init__(self, wall_ms: Callable[[], int], clock: Callable[[], float]) -> None:
         self._wall_ms = wall_ms
         self._clock = clock
-        self._peers = peers
-        # By peer: its wall clock minus this node's monotonic clock, in ms. It does not depend on
-        # this node's wall clock.
+        self._other_voters: frozenset[str] = frozenset()
+        # The latest offsets of each connected peer.
         self._seen: dict[str, deque[int]] = {}
-        # In the same terms: the range in which this node's wall clock is close to those of all peers.
-        self._agreed_from = self._agreed_to = 0
+        # None until the clocks of a majority were known.
+        self._agreed: int | None = None
 
-    def follow(self, peers: int) -> None:
-        """Set the number of other nodes."""
-        self._peers = peers
+    def follow(self, other_voters: Iterable[str]) -> None:
+        """Set the nodes that count even while they are absent. A learner counts only while it is connected."""
+        self._other_voters = frozenset(other_voters)
 
-    def note(self, peer: str, peer_ms: int) -> None:
-        """Store the wall clock reported by a peer; 0 means that its version does not report it."""
+    def note(self, peer: str, peer_ms: int, agreed_ms: int = 0) -> None:
+        """Store the wall clock reported by a peer; 0 means that its version does not report it.
+
+        Args:
+            agreed_ms: the `now_ms` of that peer, if it is the leader.
+        """
         if peer_ms:
-            self._seen.setdefault(peer, deque(maxlen=_REPORTS_KEPT)).append(
-                peer_ms - self._steady_ms()
-            )
-            clocks = list(map(max, self._seen.values()))
-            self._agreed_from, self._agreed_to = (
-                max(clocks) - SKEW_MS_MAX,
-                min(clocks) + SKEW_MS_MAX,
-            )
+            steady_ms = self._steady_ms()
+            if agreed_ms:
+                self._agreed = agreed_ms - steady_ms
+            self._seen.setdefault(peer, deque(maxlen=_REPORTS_KEPT)).append(peer_ms - steady_ms)
+            self._agree(self._wall_ms() - steady_ms)
 
     def forget(self, peer: str) -> None:
         """Remove the wall clock of a disconnected peer."""
@@ -99,24 +104,31 @@ class WallClock:
 
     def skews_ms(self) -> Mapping[str, int]:
         """Return by peer how far its clock is ahead of this node's."""
-        ours_ms = self._wall_ms() - self._steady_ms()
-        return {peer: max(seen) - ours_ms for peer, seen in self._seen.items()}
+        ours = self._wall_ms() - self._steady_ms()
+        return {peer: max(seen) - ours for peer, seen in self._seen.items()}
 
     def now_ms(self) -> int:
-        """Return the median of all wall clocks if this node's is far from it. Unknown clocks count
-        as equal to this node's.
-        """
-        ours_ms = self._wall_ms()
-        known = self._seen.values()
-        if 2 * len(known) <= self._peers:
-            return ours_ms
-        steady_ms = self._steady_ms()
-        if self._agreed_from <= ours_ms - steady_ms <= self._agreed_to:
-            return ours_ms
-        skews = [max(seen) + steady_ms - ours_ms for seen in known]
-        skews = sorted([*skews, *[0] * (self._peers + 1 - len(skews))])
-        median = min(skews[self._peers // 2], skews[(self._peers + 1) // 2], key=abs)
-        return ours_ms + (median if abs(median) > SKEW_MS_MAX else 0)
+        """Return the agreed time in ms since 1970."""
+        ours_ms, steady_ms = self._wall_ms(), self._steady_ms()
+        ours = ours_ms - steady_ms
+        if self._agreed is None or abs(ours - self._agreed) > SKEW_MS_MAX:
+            self._agree(ours)
+            if self._agreed is not None and abs(ours - self._agreed) > SKEW_MS_MAX:
+                return steady_ms + self._agreed
+        return ours_ms
+
+    def _agree(self, ours: int) -> None:
+        """Choose one of the known clocks. Without those of a majority, the previous choice stays."""
+        clocks = sorted([ours, *map(max, self._seen.values())])
+        majority = (1 + len(self._other_voters | self._seen.keys())) // 2 + 1
+        # Each of these would be the median for some clocks of the absent voters.
+        possible = clocks[-majority:majority] if len(clocks) >= majority else []
+        if (before := self._agreed) is not None:
+            close = [one for one in possible if abs(one - before) <= SKEW_MS_MAX]
+            # The closest one, so that a clock which drifts does not take the time with it.
+            possible = sorted(close, key=lambda one: abs(one - before)) or possible
+        if possible:
+            self._agreed = possible[0]
 
     def _steady_ms(self) -> int:
         return int(self._clock() * 1000)

@@ -270,7 +270,8 @@ class Health:
         )
         voters = engine.members.voters if engine.members else ()
         self._measured_round_trip_ms = self._peers.longest_round_trip_ms(voters)
-        self._capacity.update(reports, voters)
+        limits = self._peers.memory_limits() | {self._settings.node: self._settings.memory_max}
+        self._capacity.update(reports, limits, voters)
         if self._leadership.term.clock:
             self._lag.add(lag.Report(engine.applied_index, now, now), engine.applied_index)
 
@@ -297,6 +298,7 @@ class Health:
             fronts=settings.fronts,
             now_ms=term.now_ms(self.round_at),
             wall_ms=wall_ms,
+            agreed_wall_ms=self._wall_clock.now_ms() if engine.is_leader else 0,
             least_level=levels.LEAST,
             newest_level=settings.newest_level,
             digest_at=replica.digests.newest,
@@ -335,7 +337,7 @@ class Health:
         self._replica.compare_with(peer, status)
         # The time that a status has waited on its way would look like a wrong clock.
         if 1000 * (now - sent_at) <= ROUND_TRIP_MS_MAX:
-            self._wall_clock.note(peer, status.wall_ms)
+            self._wall_clock.note(peer, status.wall_ms, status.agreed_wall_ms)
         if status.backup_at_ms and self._replica.is_member:
             backup = status.backup_index, status.backup_at_ms
             self._replica.last_backup = max(self._replica.last_backup, backup)

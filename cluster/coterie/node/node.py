@@ -102,7 +102,7 @@ class Node:
         self.settings = settings
         self.identity = identity = admission.identity
         self.counters = counters = Counters()
-        self.wall_clock = WallClock(wall_ms, clock, len(settings.peers))
+        self.wall_clock = WallClock(wall_ms, clock)
         self._admission = admission
         self._clock = clock
         self._wall_ms = wall_ms
@@ -198,7 +198,7 @@ class Node:
             replica=replica,
             disk=disk,
             cluster=identity.cluster,
-            wall_ms=wall_ms,
+            wall_ms=self.wall_clock.now_ms,
         )
         self._transfers = Transfers(
             settings,
@@ -350,6 +350,9 @@ class Node:
         now, clock = self._clock(), self.leadership.term.clock
         guess_ms = clock.now_ms(now) if clock else self.replica.follower_clock.guess_ms(now)
         return max(self.machine.now_ms, guess_ms)
+
+    def wall_ms(self) -> int:
+        return self.wall_clock.now_ms()
 
     def stale_ms(self) -> int | None:
         return self.health.stale_ms()
@@ -618,6 +621,8 @@ class Node:
                 self.requests.send_unresolved(now)
         if not self.leadership.term.clock and engine.is_settled_leader:
             self._proposer.lead(now)
+            # Before its first entry, because the quota can depend on the entries that it has just applied.
+            self.health.measure(now)
             # The followers are ready when they know what is committed.
             self._status_at = now
             # Now, because a new cluster serves no client before it has its level.
@@ -640,8 +645,12 @@ class Node:
         """Report the members, connect to them, and close the connections that are no longer allowed."""
         settings, engine = self.settings, self.engine
         others = [name for name in self._members.shown() or settings.peers if name != settings.node]
+        if tuple(others) != self._peers.names:
+            # If a member was removed, its `memory_max` must no longer limit the others.
+            self._status_at = self._clock()
         self._peers.follow(others)
-        self.wall_clock.follow(len(others))
+        voters = engine.members.voters if engine.members else settings.peers
+        self.wall_clock.follow(name for name in voters if name != settings.node)
         has_leader = engine.leader is not None
         self._follow(
             addresses_to_dial(settings.node, engine.members, settings.peers, has_leader=has_leader)

@@ -300,6 +300,14 @@ class Peers:
             and now - received.status_at < 2 * self._fresh_for
         }
 
+    def memory_limits(self) -> dict[str, int]:
+        """Return the `memory_max` that each peer has reported last, even if it is absent now."""
+        return {
+            peer: received.status.memory_max
+            for peer, received in self._received.items()
+            if received.status is not None
+        }
+
     def statuses(
         self,
         now: float,

@@ -208,7 +208,8 @@ class Status(PeerMessage, frozen=True, tag=24):
     """The status of a node, sent to every peer about twice a second and after each change of role.
 
     now_ms: cluster time on the leader; 0 on other nodes. wall_ms: the node's wall clock in ms since
-    1970. least_level, newest_level: feature levels that its version reads. digest_at: a recent
+    1970. agreed_wall_ms: on the leader, the wall time for its entries; 0 on other nodes.
+    least_level, newest_level: feature levels that its version reads. digest_at: a recent
     position, and the running digest of the node there. sync_us: average duration of a disk sync; 0 if
     unknown. memory: used share of its memory limit, in thousandths. backup_at_ms: wall time at which
     the last complete backup of the cluster started; backup_index: its log position. access: it requires access tokens.
@@ -257,6 +258,7 @@ class Status(PeerMessage, frozen=True, tag=24):
     limits_reached: Annotated[
         tuple[LimitReached, ...], msgspec.Meta(max_length=LIMITS_REACHED_MAX)
     ] = ()
+    agreed_wall_ms: Count = 0
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):

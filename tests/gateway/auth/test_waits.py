@@ -119,11 +119,10 @@ async def test_a_wait_stays_while_its_rights_suffice(make_api: MakeApi) -> None:
 async def test_a_wait_ends_when_its_token_expires(
     make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """No log entry is written then."""
+    """No log entry is written then. The clock of this machine, which is decades ahead, does not count."""
     now_ms = 0
-    for module in ("credentials.principals", "auth.waits"):
-        monkeypatch.setattr(f"coterie.gateway.{module}.wall_ms", lambda: now_ms)
     api, _ = await guarded(make_api)
+    monkeypatch.setattr(api.node, "wall_ms", lambda: now_ms)
     started = []
     for ttl_ms in (1_000, 2_000):
         api.node.carry_out(SetToken(f"t{ttl_ms}", DIGEST, "ann", ("admin",), ttl_ms))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-import time
+import math
 from pathlib import Path
 from typing import Any
 from unittest.mock import ANY
@@ -15,6 +15,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from coterie.config.settings import ConfigError
 from coterie.gateway.credentials.jwts import JwtIssuers
 from coterie.gateway.credentials.principals import Principals, root_token
+from coterie.node.pending import no_leader
+from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, ApiResponse, MakeApi
 from tests.polling import until
 from tests.sessions import Session
@@ -24,6 +26,8 @@ SECRET = b"the secret of this cluster"
 ISSUER = "https://issuer.example/realms/main"
 POD = "system:serviceaccount:shop:mailer"
 ROLE = f"main:{POD}"
+NOW_S = 1_700_000_000
+"""The time on which the nodes agree. The clock of this machine is years ahead of it."""
 
 
 class Provider:
@@ -47,7 +51,7 @@ class Provider:
 
     def sign(self, algorithm: str = "RS256", **changes: Any) -> str:
         """Return a JWT. A claim that is changed to None is left out."""
-        claims = {"iss": ISSUER, "aud": ["coterie"], "sub": POD, "exp": time.time() + 600} | changes
+        claims = {"iss": ISSUER, "aud": ["coterie"], "sub": POD, "exp": NOW_S + 600} | changes
         claims = {key: value for key, value in claims.items() if value is not None}
         return jwt.encode(claims, self.keys[algorithm], algorithm, {"kid": algorithm})
 
@@ -77,7 +81,7 @@ def provider(tmp_path: Path) -> Provider:
 async def node(make_api: MakeApi, provider: Provider) -> Node:
     issuer = JwtIssuers({"main": ISSUER}, "coterie", provider.file.parent)
     principals = Principals([SECRET], is_on=True, issuers=issuer)
-    return Node(await make_api(principals=principals), issuer)
+    return Node(await make_api(LocalNode(wall_ms=NOW_S * 1000), principals=principals), issuer)
 
 
 @pytest.mark.parametrize("algorithm", ["RS256", "ES256"])
@@ -111,15 +115,19 @@ async def test_invalid_jwts_are_refused(node: Node, provider: Provider, tmp_path
     """The response contains the reason."""
     await node.set_role(ROLE, "admin *")
     (tmp_path / "other").mkdir()
-    now = time.time()
     unsigned = jwt.encode({"iss": ISSUER, "sub": POD}, None, "none", {"kid": "RS256"})
     symmetric = jwt.encode({"iss": ISSUER, "sub": POD}, "x" * 32, "HS256", {"kid": "RS256"})
     head, claims, signature = provider.sign().split(".")
     for token, reason in (
-        (provider.sign(exp=now - 60), "has expired"),
+        (provider.sign(exp=NOW_S - 60), "has expired"),
         (provider.sign(exp=None), 'missing the "exp" claim'),
         (provider.sign(exp=[]), "invalid JWT"),
-        (provider.sign(nbf=now + 60), "not yet valid"),
+        (provider.sign(exp=math.inf), 'invalid "exp" claim'),
+        (provider.sign(exp=math.nan), 'invalid "exp" claim'),
+        (provider.sign(nbf=NOW_S + 60), "not yet valid"),
+        (provider.sign(nbf="soon"), 'invalid "nbf" claim'),
+        (provider.sign(iat=NOW_S + 60), "not yet valid"),
+        (provider.sign(iat={}), 'invalid "iat" claim'),
         (provider.sign(aud="other"), "Audience doesn't match"),
         (provider.sign(aud=None), 'missing the "aud" claim'),
         (provider.sign(iss="https://other.example"), "Unknown issuer"),
@@ -163,18 +171,31 @@ async def test_the_built_in_roles_are_not_for_names(node: Node, provider: Provid
         assert (await node.call(provider.sign(sub=name))).status == 401
 
 
-@pytest.mark.long
-async def test_an_accepted_jwt_expires(
-    node: Node, provider: Provider, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("years", [0, 100], ids=["machine ahead", "machine behind"])
+async def test_a_jwt_expires_by_the_time_of_the_cluster(
+    node: Node, provider: Provider, years: int
 ) -> None:
-    """Also if the node has cached its principal."""
+    """Also if the node has cached its principal. The clock of the issuer may differ by two seconds."""
     await node.set_role(ROLE, "read *")
-    monkeypatch.setattr("coterie.gateway.credentials.jwts.SKEW_MS_MAX", 0)
-    token = provider.sign(exp=int(time.time()) + 2)
-    assert (await node.call(token)).status == 200
-    while (got := await node.call(token)).status == 200:
-        assert time.time() < jwt.decode(token, options={"verify_signature": False})["exp"] + 1
-    assert "has expired" in got.body["detail"]
+    local = node.api.node
+    local.pass_without_leader(years * 365 * 86_400_000)
+    now_s = local.wall_ms() // 1000
+    token = provider.sign(iat=now_s + 2, nbf=now_s + 2, exp=now_s + 60)
+    for ms in (0, 61_999):
+        local.pass_without_leader(ms)
+        assert (await node.call(token)).status == 200
+    local.pass_without_leader(1)
+    got = await node.call(token)
+    assert (got.status, "has expired" in got.body["detail"]) == (401, True)
+
+
+async def test_a_node_without_a_leader_does_not_judge_the_time(
+    node: Node, provider: Provider
+) -> None:
+    """It may have just started with a wrong clock. After a 401, its clients would not try another node."""
+    node.api.node.fail_with = no_leader(definite=True)
+    for token in provider.sign(exp=NOW_S - 60), provider.sign(nbf=NOW_S + 60):
+        assert (await node.call(token)).code == "no_leader"
 
 
 async def test_a_wait_ends_when_its_key_is_removed(node: Node, provider: Provider) -> None:

@@ -60,7 +60,7 @@ class FrontAccess:
         Raises:
             Refused: the token is not valid.
         """
-        return FrontGuard(self, lambda access: self._principals.find(access, f"Bearer {token}"))
+        return FrontGuard(self, lambda _: self._principals.find(self.node, f"Bearer {token}"))
 
 
 class FrontGuard:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from coterie.gateway.credentials.principals import Principal, Principals
-from coterie.host.clock import monotonic, wall_ms
+from coterie.host.clock import monotonic
 from coterie.node.api import NodeApi
 
 Check: TypeAlias = Callable[[], Principal | None]
@@ -62,7 +62,8 @@ class WaitChecker:
             self._unchecked, self._revision, self._is_running = [], None, False
             return
         revision = self._principals.revision(self._node.machine.access)
-        if not self._unchecked and (revision != self._revision or wall_ms() >= self._expires_ms):
+        has_expired = self._node.wall_ms() >= self._expires_ms
+        if not self._unchecked and (revision != self._revision or has_expired):
             self._unchecked = list(self._waits)
             self._revision, self._expires_ms = revision, math.inf
         until = monotonic() + _STEP_S

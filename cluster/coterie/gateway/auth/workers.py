@@ -68,4 +68,6 @@ class WorkerChecker:
             Principal(principal, rights_of(access, token.roles), expires_ms=token.expires_ms)
             for token in self._tokens.get(principal, ())
         )
-        return any(not one.has_expired and one.may("use", "tasks", pool) for one in clients)
+        return any(
+            not one.has_expired(self._node) and one.may("use", "tasks", pool) for one in clients
+        )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import cryptography  # noqa: F401 - PyJWT needs it for these algorithms
 import jwt
@@ -65,13 +65,14 @@ class JwtIssuers:
             raise ConfigError(problems)
         return self.revision != before
 
-    def read(self, text: str) -> tuple[str, int]:
-        """Return the client of a JWT, and when the JWT expires in milliseconds since 1970.
+    def read(self, text: str) -> tuple[str, range]:
+        """Return the client of a JWT, and the milliseconds since 1970 in which the JWT is valid.
 
         The client is `<name of the issuer>:<subject>`, so that an issuer cannot act for other clients.
+        The caller must check the time, because PyJWT can only use the clock of this machine.
 
         Raises:
-            ValueError: the JWT is not valid.
+            ValueError: the JWT is not valid at any time.
         """
         try:
             unverified = jwt.decode(text, options={"verify_signature": False})
@@ -86,9 +87,14 @@ class JwtIssuers:
                 key,
                 ALGORITHMS,
                 audience=self._audience,
-                leeway=SKEW_MS_MAX / 1000,
-                options={"require": ["exp", "sub"]},
+                options={
+                    "require": ["exp", "sub"],
+                    "verify_exp": False,
+                    "verify_iat": False,
+                    "verify_nbf": False,
+                },
             )
+            issued_ms, begins_ms, ends_ms = (_ms_of(claims, one) for one in ("iat", "nbf", "exp"))
         # PyJWT before 2.15 raises the last two for malformed claims.
         except (jwt.PyJWTError, RecursionError, TypeError) as error:
             # The message may contain parts of the JWT.
@@ -97,7 +103,16 @@ class JwtIssuers:
                 f"invalid JWT: {reason}; expected one from {' or '.join(self._names)} for the audience "
                 f'"{self._audience}", signed with a key in jwt_keys'
             ) from error
-        return f"{name}:{claims['sub']}", int(claims["exp"]) * 1000 + SKEW_MS_MAX
+        valid_ms = range(max(issued_ms, begins_ms) - SKEW_MS_MAX, ends_ms + SKEW_MS_MAX)
+        return f"{name}:{claims['sub']}", valid_ms
+
+
+def _ms_of(claims: Mapping[str, Any], name: str) -> int:
+    """Return a claim that is a time, in milliseconds since 1970; 0 if it is missing."""
+    try:
+        return int(claims.get(name, 0)) * 1000
+    except (OverflowError, TypeError, ValueError):
+        raise jwt.DecodeError(f'invalid "{name}" claim') from None
 
 
 def _keys_in(text: str) -> dict[str | None, jwt.PyJWK]:

@@ -18,9 +18,9 @@ from coterie.api.access import BUILT_IN_ROLES, CERTIFICATES, FRONTS
 from coterie.api.primitives import COLLECTIONS
 from coterie.api.schema.base import Verb
 from coterie.gateway.replies import Problem
-from coterie.host.clock import wall_ms
 from coterie.machine.kernel.events import Event
 from coterie.machine.primitives.access import Access
+from coterie.node.api import NodeApi
 from coterie.shares import ROOT
 
 if TYPE_CHECKING:
@@ -95,10 +95,9 @@ class Principal:
             # `coterie backup` first checks that its endpoints belong to one cluster.
             self._prefixes["read", "cluster"] = ("",)
 
-    @property
-    def has_expired(self) -> bool:
-        """Whether its token has expired."""
-        return self.expires_ms is not None and wall_ms() >= self.expires_ms
+    def has_expired(self, node: NodeApi) -> bool:
+        """Return whether its token has expired, by the time on which the nodes agree."""
+        return self.expires_ms is not None and node.wall_ms() >= self.expires_ms
 
     def prefixes(self, verb: str, kind: str) -> tuple[str, ...]:
         """Return how the names begin with which this principal may do something."""
@@ -144,7 +143,10 @@ ANYBODY: Final = Principal("", ("admin *",))
 
 
 class NotYetKnown(Problem):
-    """The request needs a token or a job that this node does not have, or not yet."""
+    """The request needs a token or a job that this node does not have, or not yet.
+
+    The same applies to an expiry: a node that has just started may not know yet that its clock is wrong.
+    """
 
 
 class Principals:
@@ -174,7 +176,7 @@ class Principals:
         self._as_of: tuple[object, ...] = ()
 
     def find(
-        self, access: Access, authorization: str | None, names: tuple[str, ...] = ()
+        self, node: NodeApi, authorization: str | None, names: tuple[str, ...] = ()
     ) -> Principal:
         """Return the principal of a request.
 
@@ -184,14 +186,14 @@ class Principals:
         Raises:
             Problem: the client is unknown, but access control is on.
         """
-        as_of = self.revision(access)
+        as_of = self.revision(node.machine.access)
         if as_of != self._as_of or self._known_bytes >= KNOWN_BYTES_MAX:
             self._known.clear()
             self._as_of, self._known_bytes = as_of, 0
         principal = self._known.get(authorization or names)
-        if principal is None or principal.has_expired:
+        if principal is None or principal.has_expired(node):
             try:
-                principal = self._identify(access, authorization, names)
+                principal = self._identify(node, authorization, names)
             except Problem:
                 if self.is_on:
                     raise
@@ -206,8 +208,9 @@ class Principals:
         return (access, access.revision, keys, *self._secrets)
 
     def _identify(
-        self, access: Access, authorization: str | None, names: tuple[str, ...]
+        self, node: NodeApi, authorization: str | None, names: tuple[str, ...]
     ) -> Principal:
+        access = node.machine.access
         if not authorization:
             if names:
                 return _with_role(access, tuple(f"{CERTIFICATES}:{name}" for name in names))
@@ -217,13 +220,9 @@ class Principals:
         token = token.strip()
         if scheme.lower() == "bearer":
             if self._issuers is not None and not token.startswith("ct_"):
-                try:
-                    name, expires_ms = self._issuers.read(token)
-                except ValueError as error:
-                    raise Problem("access_token_invalid", str(error), headers=_CHALLENGE) from None
-                return _with_role(access, (name,), expires_ms)
+                return _of_jwt(node, self._issuers, token)
             principal = self._of_token(access, token)
-            if principal is not None and not principal.has_expired:
+            if principal is not None and not principal.has_expired(node):
                 return principal
         detail = "the access token is unknown or has expired; ask for a new one"
         raise NotYetKnown("access_token_invalid", detail, headers=_CHALLENGE)
@@ -244,6 +243,18 @@ class Principals:
         rights = rights_of(access, token.roles)
         rate = access.roles.rate_of(token.roles)
         return Principal(token.principal, rights, token.roles, token.expires_ms, rate, token_id=id)
+
+
+def _of_jwt(node: NodeApi, issuers: JwtIssuers, text: str) -> Principal:
+    try:
+        name, valid_ms = issuers.read(text)
+    except ValueError as error:
+        raise Problem("access_token_invalid", str(error), headers=_CHALLENGE) from None
+    if (now_ms := node.wall_ms()) not in valid_ms:
+        problem = "has expired" if now_ms >= valid_ms.stop else "is not yet valid"
+        detail = f"the JWT {problem}; send a current one, or check the clock of its issuer"
+        raise NotYetKnown("access_token_invalid", detail, headers=_CHALLENGE)
+    return _with_role(node.machine.access, (name,), valid_ms.stop)
 
 
 def _with_role(access: Access, names: tuple[str, ...], expires_ms: int | None = None) -> Principal:

@@ -114,6 +114,7 @@ class ReadExchange(_StateExchange, eq=False):
         state = ReadContext(
             context.node.machine,
             context.node.now_ms(),
+            context.node.wall_ms,
             context.usage,
             context.trends,
             context.confirmations.confirm,

@@ -248,11 +248,13 @@ class ReadContext(msgspec.Struct, frozen=True):
     """Local state, estimated cluster time, and the use and trends of this node, for views.
 
     Attributes:
+        wall_ms: returns the wall time on which the nodes agree.
         confirm: confirms a position in the background, if the gate of its room awaits that.
     """
 
     machine: Machine
     now_ms: int
+    wall_ms: Callable[[], int]
     usage: Usage
     trends: TrendStore
     confirm: Callable[[Room, int], None]

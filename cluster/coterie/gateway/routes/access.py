@@ -21,7 +21,6 @@ from coterie.gateway.operations.derived import command_maker, routes
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_name
 from coterie.gateway.operations.route import Lane, ReadContext
 from coterie.gateway.operations.views import page_of
-from coterie.host import clock
 from coterie.shares import ROOT
 
 _WITHOUT_NAMES = {"backups", "cluster"}
@@ -32,7 +31,7 @@ def whoami(context: ReadContext, request: ParsedRequest) -> PrincipalView:
     """Return the principal of the request."""
     principal = request.principal
     token = context.machine.access.tokens.names.get(principal.token_id)
-    is_soon = token is not None and token.is_near_expiry(clock.wall_ms())
+    is_soon = token is not None and token.is_near_expiry(context.wall_ms())
     return PrincipalView(
         principal.name, principal.roles, principal.rights, principal.expires_ms, is_soon
     )

@@ -19,7 +19,6 @@ from coterie.gateway.object_symptoms import find_symptoms
 from coterie.gateway.operations.route import Lane
 from coterie.gateway.operations.usage import Usage
 from coterie.gateway.routes.cluster import cluster_view
-from coterie.host import clock
 from coterie.net.limits import BUFFERS, UNSENT, Limits
 from coterie.node.api import NodeApi
 from coterie.node.capacity import measure_storage
@@ -140,7 +139,7 @@ def warning_metrics(node: NodeApi) -> Iterator[MetricValue]:
         if is_leader or (one.condition.kind, one.name) == ("node", view.node)
     }
     if is_leader:
-        found = find_symptoms(Reading(node.machine, node.now_ms(), clock.wall_ms()))
+        found = find_symptoms(Reading(node.machine, node.now_ms(), node.wall_ms()))
         for reason in found.values:
             for thing, value in found.worst(reason, _WARNINGS_MAX).items():
                 values[reason, thing] = value

@@ -25,7 +25,6 @@ from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import ReadContext
-from coterie.host import clock
 from coterie.machine.kernel.names import Sorted, with_prefix
 from coterie.machine.primitives.jobs.tubes import RESERVED, Tube
 from coterie.machine.primitives.tasks.pools import TaskPool
@@ -52,7 +51,7 @@ def _tubes_and_pools(
 
 def show_warnings(context: ReadContext, request: ParsedRequest) -> Warnings:
     """Return the objects that need attention, by reason."""
-    reading = Reading(context.machine, context.now_ms, clock.wall_ms())
+    reading = Reading(context.machine, context.now_ms, context.wall_ms())
     found = find_symptoms(
         reading,
         lambda right: readable_prefixes(request.principal, right, request.query["prefix"]),

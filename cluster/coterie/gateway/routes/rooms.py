@@ -32,7 +32,6 @@ from coterie.gateway.operations.parsing import (
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import one, page_of
 from coterie.gateway.replies import Problem, Response
-from coterie.host import clock
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.rooms.keys import RoomKeys
 from coterie.machine.primitives.rooms.room import Room
@@ -116,7 +115,7 @@ def status(context: ReadContext, request: ParsedRequest) -> PlaceView:
     except passes.PassInvalid as error:
         raise _invalid(str(error)) from None
     rooms = context.machine.rooms
-    place = rooms.place(room.name, claims.made, claims.position, context.now_ms, clock.wall_ms())
+    place = rooms.place(room.name, claims.made, claims.position, context.now_ms, context.wall_ms())
     if place is None:
         raise _invalid("it is for a deleted room of the same name")
     context.confirm(room, claims.position)
