@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
+from coterie.api import limits
 from coterie.api.access import SetRole, SetToken
 from coterie.api.conditions import CONDITIONS, AffectedObject
 from coterie.api.failures import Failure
-from coterie.api.jobs import FailJob, PutJob, ReleaseJob, ReserveJobs
+from coterie.api.jobs import DeleteJob, FailJob, PutJob, ReleaseJob, ReserveJobs
 from coterie.api.locks import AcquireLock, ReleaseLock
 from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
@@ -384,3 +385,128 @@ async def test_the_key_of_a_job_stops_a_schedule_that_allows_overlaps(
         await api.post("/v1/tubes/t/reserve", {})
         await api.advance(MINUTE_MS)
     assert list(worst(api.node)) == reasons
+
+
+async def start_hourly_run(api: Api, **settings: Any) -> int:
+    """Create the schedule "report", wait for its first due time, and return its job."""
+    job = {"tube": "t", "ttr": "1d"}
+    await api.call("PUT", "/v1/schedules/report", {"every": "1h", "job": job} | settings)
+    await api.advance(HOUR_MS)
+    return (await api.call("GET", "/v1/schedules/report")).body["runs"][0]["job"]
+
+
+@pytest.mark.parametrize("overlap", ["skip", "buffer", "allow"])
+async def test_a_run_that_is_postponed_again_and_again_is_overdue(api: Api, overlap: str) -> None:
+    """The warning stays during the short attempts, too."""
+    node = api.node
+    await start_hourly_run(api, overlap=overlap)
+    healthy_hours = limits.RUNS_PER_SCHEDULE_MAX if overlap == "allow" else 1
+    for hour in range(healthy_hours + 2):
+        reasons = [] if hour < healthy_hours else ["run_overdue"]
+        jobs = node.carry_out(ReserveJobs(("t",), limit=100)).jobs
+        assert list(worst(node)) == reasons
+        for job in jobs:
+            node.carry_out(ReleaseJob(job.job, job.token, delay_ms=HOUR_MS))
+        assert list(worst(node)) == reasons
+        await api.advance(HOUR_MS)
+
+
+@pytest.mark.parametrize("state", ["delayed", "retrying"])
+async def test_the_advice_for_an_overdue_run_that_waits_works(api: Api, state: str) -> None:
+    node, error = api.node, Failure("E", "no") if state == "retrying" else None
+    job = await start_hourly_run(api)
+    held = reserve(node, "t")
+    await api.advance(HOUR_MS)
+    node.carry_out(ReleaseJob(*held, delay_ms=DAY_MS, error=error))
+    found = worst(node)["run_overdue"]
+    assert found.text.endswith(f"job {job} has not ended after 1h, and is {state}")
+    assert "`coterie schedules run report`" in found.advice
+    assert f"`coterie jobs cancel {job}`" in found.advice
+    assert (await api.post("/v1/schedules/report/run")).body["job"] == job
+    assert (await api.delete(f"/v1/jobs/{job}")).status < 300
+    assert worst(node) == {}
+
+
+@pytest.mark.parametrize("error", [None, Failure("E", "no")])
+async def test_a_run_that_ends_before_the_next_one_is_not_overdue(
+    api: Api, error: Failure | None
+) -> None:
+    await start_hourly_run(api)
+    api.node.carry_out(ReleaseJob(*reserve(api.node, "t"), delay_ms=50 * MINUTE_MS, error=error))
+    await api.advance(49 * MINUTE_MS)
+    assert worst(api.node) == {}
+    await api.advance(MINUTE_MS)
+    reserve(api.node, "t")
+    assert (await api.post("/v1/schedules/report/run")).body["run"] == "skipped"
+    assert worst(api.node) == {}
+
+
+async def test_an_old_run_that_is_retried_by_hand_is_overdue_only_if_it_stops_another(
+    api: Api,
+) -> None:
+    node = api.node
+    job = await start_hourly_run(api)
+    node.carry_out(FailJob(*reserve(node, "t")))
+    await api.advance(HOUR_MS)
+    node.carry_out(DeleteJob(*reserve(node, "t")))
+    assert (await api.post("/v1/tubes/t/retry", {"ids": [job]})).status == 200
+    node.carry_out(ReleaseJob(*reserve(node, "t"), delay_ms=DAY_MS))
+    assert worst(node) == {}
+    await api.advance(HOUR_MS)
+    assert list(worst(node)) == ["run_overdue"]
+
+
+async def test_the_run_after_an_overdue_one_begins_without_a_warning(api: Api) -> None:
+    await start_hourly_run(api, overlap="buffer")
+    held = reserve(api.node, "t")
+    await api.advance(HOUR_MS)
+    api.node.carry_out(DeleteJob(*held))
+    reserve(api.node, "t")
+    await api.advance(59 * MINUTE_MS)
+    assert worst(api.node) == {}
+
+
+async def test_a_late_or_failing_run_is_not_also_overdue(api: Api) -> None:
+    node = api.node
+    await start_hourly_run(api)
+    await api.advance(HOUR_MS)
+    assert list(worst(node)) == ["schedule_late", "tube_behind"]
+    for _ in range(3):
+        node.carry_out(ReleaseJob(*reserve(node, "t"), delay_ms=0, error=Failure("E", "no")))
+    reserve(node, "t")
+    assert list(worst(node)) == ["schedule_failing"]
+
+
+async def test_a_ready_run_is_overdue_if_its_jitter_hides_that_it_is_late(api: Api) -> None:
+    job = await start_hourly_run(api)
+    await api.advance(HOUR_MS)
+    await api.call("PUT", "/v1/schedules/report", {"jitter": "59m"})
+    found = worst(api.node)["run_overdue"]
+    assert found.text.endswith(f"job {job} has not ended after 1h, and is ready")
+    assert "`coterie jobs tube t`" in found.advice
+
+
+@pytest.mark.parametrize("is_paused", [False, True])
+async def test_the_warning_of_a_missed_run_ends_after_a_wrong_clock(
+    api: Api, is_paused: bool
+) -> None:
+    """It does not return when the correct clock reaches the time that the wrong one had."""
+    node = api.node
+    await api.call("PUT", "/v1/schedules/report", {"every": "1d", "job": {"tube": "t"}})
+    await api.advance(MINUTE_MS)
+    node.pass_without_leader(365 * DAY_MS)
+    await api.call("PUT", "/v1/schedules/report", {"paused": is_paused})
+    node.pass_without_leader(-365 * DAY_MS)
+    assert "runs_missed" in worst(node)
+    for later_ms in (16 * MINUTE_MS, 365 * DAY_MS):
+        assert "runs_missed" not in worst(node, later_ms)
+
+
+async def test_a_run_is_not_overdue_because_the_clock_was_ahead(api: Api) -> None:
+    node = api.node
+    node.pass_without_leader(365 * DAY_MS)
+    await start_hourly_run(api)
+    reserve(node, "t")
+    node.pass_without_leader(-365 * DAY_MS)
+    await api.advance(40 * MINUTE_MS)
+    assert worst(node) == {}

@@ -333,8 +333,8 @@ class _Tasks:
         settings = name, timing, template, paused, principal
         due_times = revision, after_ms, seen_ms, ran_ms, due_time, is_over, buffered_ms
         results = fired, skipped, missed, failures, has_failed, last_error, last_run
-        missed_ms = 0
-        return [*settings, *due_times, *results, missed_ms]
+        missed_ms, is_blocked = 0, False
+        return [*settings, *due_times, *results, missed_ms, is_blocked]
 
 
 def _task(task: Fields, runs: list[Fields]) -> Fields:

@@ -156,13 +156,13 @@ class DueTimes:
             self._miss(schedule, 1, ("due_at_ms", due_time.due_at_ms))
         else:
             schedule.ran_ms = due_time.due_at_ms
-            (self._runs.skip if schedule.paused else self._runs.fire)(schedule, due_time.due_at_ms)
+            self._runs.due(schedule, due_time.due_at_ms)
         return due_time.due_at_ms
 
     def _miss(self, schedule: Schedule, count: int, *more: tuple[str, Any]) -> None:
         core = self._core
         schedule.missed += count
-        schedule.missed_ms = core.wall_ms
+        schedule.missed_ms = core.now_ms
         core.tallies.count(KIND, schedule.name, "missed", count)
         core.events.append(Event("missed", KIND, schedule.name, more=(*more, ("due_times", count))))
 

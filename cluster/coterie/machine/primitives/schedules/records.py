@@ -54,7 +54,9 @@ class Schedule:
         is_over: there are no more due times.
         buffered_ms: the due time of a run that waits for the current run to end.
         fired, skipped, missed: numbers of due times with this result; a manual run counts too.
-        missed_ms: the wall time at which it last missed a due time; 0 if that is not known.
+        missed_ms: the cluster time at which it last missed a due time; 0 if that is not known. A wall time could lie
+            in the future after a wrong clock was corrected.
+        is_blocked: its last due time put no job because of an earlier run, and it has put none since.
         failures: failed attempts since the last success, pause or change of the timing.
         has_failed: a job was given up or refused since the last due time, and none has succeeded afterwards.
         last_error: error of the last failed attempt, or the refusal of a job.
@@ -83,6 +85,7 @@ class Schedule:
     last_error: LastError | None = None
     last_run: LastRun | None = None
     missed_ms: int = 0
+    is_blocked: bool = False
 
     @property
     def data_bytes(self) -> int:
@@ -138,6 +141,7 @@ class ScheduleRecord(Record):
     last_error: LastError | None
     last_run: LastRun | None
     missed_ms: int
+    is_blocked: bool
 
 
 LAYOUT: Final = Layout(ScheduleRecord, Schedule)

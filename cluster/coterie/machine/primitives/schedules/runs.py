@@ -37,6 +37,14 @@ class Runs:
         """Return the jobs of a schedule that are in progress, oldest first."""
         return sorted(self._index.in_progress(name), key=lambda job: job.id)
 
+    def due(self, schedule: Schedule, due_at_ms: int) -> None:
+        """Start the run of a due time unless the schedule is paused, and note whether an earlier run prevents that."""
+        if schedule.paused:
+            self.skip(schedule, due_at_ms)
+            return
+        ran = self.fire(schedule, due_at_ms)
+        schedule.is_blocked = ran.run == "buffered" or ran.reason in {"overlap", DuplicateKey.code}
+
     def fire(self, schedule: Schedule, due_at_ms: int) -> ScheduleRan:
         """Start a run for a due time, subject to the overlap rule.
 
@@ -84,6 +92,7 @@ class Runs:
         put = self._jobs.put_for(schedule.principal, command, name)
         if not isinstance(put, Refusal):
             schedule.fired += 1
+            schedule.is_blocked = False
             core.tallies.count(KIND, name, "fired")
             self._emit("fired", schedule, due_at_ms, ("job", put.job))
             return ScheduleRan(name, "started", put.job)
