@@ -62,7 +62,8 @@ async def test_a_line_has_the_ids_of_jobs_but_no_bodies(
     held = {"job": job["job"], "token": job["token"]}
     await root.call("POST /v1/tubes/t/jobs/delete", {"jobs": [held]})
     schedule, *_, delete = lines.take()
-    assert schedule["commands"] == [{"command": "SetSchedule", "name": "s", "job": {"tube": "t"}}]
+    assert schedule["commands"][0]["job"] == {"tube": "t"}
+    assert "private" not in str(schedule)
     assert delete["commands"] == [{"command": "DeleteJobs", "tube": "t", "jobs": [job["job"]]}]
 
 
@@ -87,6 +88,34 @@ async def test_by_default_only_administration_revocations_and_refused_access_hav
         ("POST /v1/locks/ann%2F1/revoke", 200),
         ("POST /v1/batch", 200),
     ]
+
+
+async def test_each_change_of_a_schedule_has_a_line(make_api: MakeApi, lines: AuditLines) -> None:
+    """A client needs only `use` to change the times of a schedule, and does not become its owner."""
+    _, root = await guarded(make_api)
+    ann = await client(root, "ann", "use *")
+    lines.take()
+    await ann.call("PUT /v1/schedules/s", {"every": "1h", "job": {"tube": "t"}})
+    change = {"call": "PUT /v1/schedules/s", "jitter": "1s"}
+    await ann.call("POST /v1/batch", {"commands": [change]})
+    await root.call("PUT /v1/schedules/s", {"paused": False})
+    await root.call("DELETE /v1/schedules/s")
+    hourly = {"every_ms": 3_600_000, "cron": "", "timezone": ""}
+    assert [line["commands"] for line in lines.take()] == [
+        [{"command": "SetSchedule", "name": "s", "timing": hourly, "job": {"tube": "t"}}],
+        [{"command": "SetSchedule", "name": "s", "timing": {"jitter_ms": 1_000}}],
+        [{"command": "SetSchedule", "name": "s", "paused": False}],
+        [{"command": "DeleteSchedule", "name": "s"}],
+    ]
+
+
+async def test_a_line_shows_that_a_role_has_lost_all_rights(
+    make_api: MakeApi, lines: AuditLines
+) -> None:
+    _, root = await guarded(make_api)
+    await root.call("PUT /v1/roles/r", {"rights": []})
+    await root.call("PUT /v1/roles/r", {"rate": 5})
+    assert [line["commands"][0].get("rights") for line in lines.take()] == [[], None]
 
 
 async def test_a_batch_lists_its_commands(make_api: MakeApi, lines: AuditLines) -> None:

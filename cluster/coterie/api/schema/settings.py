@@ -59,6 +59,10 @@ class Settings:
         """Return whether a command names any setting `part.x`."""
         return any(named & bit for bit, _ in self._members[part])
 
+    def named_fields(self, named: int, part: str) -> list[str]:
+        """Return the fields `x` of a command for all settings `part.x` that it names."""
+        return [name for bit, name in self._fields[part] if named & bit]
+
     def split(self, body: S) -> tuple[S, int]:
         """Return a body with None for each absent setting, and `named` for its command."""
         named = 0

@@ -1,4 +1,4 @@
-"""The audit log: administration, revocations and refused access, or all writes.
+"""The audit log: administration, revocations, changes of schedules and refused access, or all writes.
 
 Each such request that may have changed something has a line, and the others have a sample.
 """
@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Final
 
+from coterie.api.access import SetRole
 from coterie.api.batch import Batch, Batched
 from coterie.api.contract import COMMANDS
 from coterie.api.jobs import DeleteJobs
@@ -29,15 +30,17 @@ DENIED_STATUSES: Final = frozenset({401, 403, 429})
 """Those of a request without a valid token, without a right, or beyond the limits of its principal."""
 
 _SAMPLE_CALL_MAX: Final = 200
-_REVOCATIONS: Final = frozenset(
-    kind for kind in COMMANDS if issubclass(kind, Revoke | RevokeSession | RevokeSessions)
+_ALWAYS_LOGGED: Final = frozenset(
+    kind
+    for kind in COMMANDS
+    if issubclass(kind, Revoke | RevokeSession | RevokeSessions | SetSchedule)
 )
+"""These count as administration, even if they need no right `admin`."""
 
 # fmt: off
 _SHOWN: Final = frozenset({
     "fifo", "job", "name", "pool", "room", "session", "task", "tube", "tubes", "force", "replace",
-    "id", "objects", "pause_schedules", "principal", "rate", "revoke_sessions", "rights", "role",
-    "roles",
+    "id", "objects", "principal", "rate", "revoke_sessions", "rights", "role", "roles",
 })
 """The fields of commands that are logged. Data of clients and digests of tokens are not."""
 # fmt: on
@@ -125,8 +128,8 @@ def _is_administration(command: Command | None, needs: Iterable[Need]) -> bool:
         if need.verb == "admin":
             return True
     if type(command) is Batch:
-        return any(type(one) in _REVOCATIONS for one in command.commands)
-    return type(command) in _REVOCATIONS
+        return any(type(one) in _ALWAYS_LOGGED for one in command.commands)
+    return type(command) in _ALWAYS_LOGGED
 
 
 def _line(principal: Principal, address: str, call: str, status: int) -> dict[str, object]:
@@ -141,11 +144,25 @@ def _line(principal: Principal, address: str, call: str, status: int) -> dict[st
 
 def _describe(command: Command) -> dict[str, object]:
     described: dict[str, object] = {"command": type(command).__name__}
+    if type(command) is SetSchedule:
+        return described | {"name": command.name} | _changes_of(command)
     for field in _FIELDS[type(command)]:
         if value := getattr(command, field):
             described[field] = value
-    if type(command) is SetSchedule:
-        described["job"] = {"tube": command.job.tube}  # Without its body.
+    if type(command) is SetRole and command.rights == ():
+        described["rights"] = ()
     elif type(command) is DeleteJobs:
         described["jobs"] = [job for job, _ in command.jobs]
     return described
+
+
+def _changes_of(command: SetSchedule) -> dict[str, object]:
+    """Return the settings that a command names. Of its job, return only the tube: the body is the client's data."""
+    settings, changes = command.settings, dict[str, object]()
+    if not settings.keeps(command.named, "paused"):
+        changes["paused"] = command.paused
+    if names := settings.named_fields(command.named, "timing"):
+        changes["timing"] = {name: getattr(command.timing, name) for name in names}
+    if command.names_job:
+        changes["job"] = {"tube": command.job.tube}
+    return changes
