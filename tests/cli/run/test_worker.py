@@ -82,6 +82,10 @@ async def test_a_deployment_sets_the_schedules(shell: Shell, module: Path) -> No
     assert await apply("--dry-run") == 'Would create schedule "clean_up"'
     assert await apply() == 'Created schedule "clean_up"'
     assert await apply() == "No changes"
+    module.write_text(APP.replace('cron="@yearly"', 'every="1d"'))
+    await apply()
+    shell.line("coterie schedules set shop.schedules/clean_up --start 2100-01-01T00:00:00Z")
+    assert [await apply(), await apply()] == ['Changed schedule "clean_up"', "No changes"]
     module.write_text(APP.replace(', cron="@yearly"', ""))
     assert await apply() == 'Removed schedule "clean_up"'
 

@@ -14,6 +14,7 @@ import msgspec
 
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.requests import setting
 from coterie.client.sync.client import Client
 from coterie.errors import Forbidden, PoolNotFound, Refused
 
@@ -57,7 +58,10 @@ class Declarations:
         self._client, self._prefix, self._command = client, schedule_prefix(owner), command
         self._lock_name = f"{owner}.schedules"
         self._removed = client.pool(f"{owner}.removed")
-        self.declared = {Item("schedule", name): value for name, value in schedules.items()}
+        # A program cannot declare a `start`. One that was set by hand can stop the schedule for years, so remove it.
+        self.declared = {
+            Item("schedule", name): value | {"start_ms": None} for name, value in schedules.items()
+        }
 
     def changes(self) -> dict[Item, str]:
         """Return the items that differ in the cluster, each with "create", "change" or "remove"."""
@@ -115,7 +119,8 @@ class Declarations:
         """Give an item its declared value, or remove it."""
         name = self._prefix + item.name
         if item in self.declared:
-            self._client.call(operations.set_schedule(name, **as_request(self.declared[item])))
+            fields = as_request(self.declared[item]) | {"start": setting(None)}
+            self._client.call(operations.set_schedule(name, **fields))
         else:
             self._client.schedule(name).delete()
 
