@@ -4,8 +4,22 @@ from __future__ import annotations
 
 from coterie.api.access import OPERATIONS
 from coterie.cli.support.derived import derived
-from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb
+from coterie.cli.support.verbs import (
+    CliParameter,
+    FieldValues,
+    PrimitiveCommand,
+    Verb,
+    unset_option,
+)
 from coterie.client.rpc import operations
+
+
+def _with_unset_rights(values: FieldValues) -> FieldValues:
+    """Replace `--unset rights` by an empty list, because the API accepts no null for rights."""
+    if "rights" not in values["unset"] or values["rights"]:
+        return values
+    return values | {"rights": [], "unset": [one for one in values["unset"] if one != "rights"]}
+
 
 GROUP = PrimitiveCommand(
     name="roles",
@@ -17,7 +31,11 @@ GROUP = PrimitiveCommand(
         Verb(
             name="set",
             operation=operations.set_role,
-            parameters=(CliParameter(name="rights", is_many=True, metavar="[RIGHT]…"),),
+            parameters=(
+                CliParameter(name="rights", is_many=True, metavar="[RIGHT]…"),
+                unset_option("rights", "rate", "memory_limit"),
+            ),
+            prepare=_with_unset_rights,
             columns=("role", "rights", "rate", "memory_limit"),
             id_field="role",
             details="The given rights replace all earlier ones. Without any, they stay as they are.",
@@ -33,6 +51,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="delete",
+            details='This also lifts its memory limit. To keep that, use "coterie roles set ROLE --unset rights".',
             operation=operations.delete_role,
             done_text="deleted",
             examples=("coterie roles delete mailer",),
