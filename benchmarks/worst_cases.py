@@ -675,8 +675,6 @@ def many_schedules(s: State) -> None:
     s.send(
         (schedules.SetSchedule(name, HOURLY, replace(job, key=name)) for name in some), "changed"
     )
-    s.build([access.SetToken("a", "0" * 64, "p", ())])
-    s.send([access.DeleteToken("a", pause_schedules=True)], "pauses schedules")
     s.send(map(schedules.DeleteSchedule, some))
 
 

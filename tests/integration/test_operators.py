@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import shutil
 from collections.abc import AsyncIterator
@@ -415,15 +414,3 @@ async def test_the_operator_decides_about_restored_access_tokens(tmp_path: Path)
         assert (code, re.findall(r"(\w+) of worker", err)) == (1, ["kept", "leaked"]), err
         await cluster.succeeds(*restore, "--keep-tokens", "kept")
         assert await cluster.succeeds("tokens", "list", "-o", "name") == "kept\n"
-
-
-async def test_the_schedules_of_a_deleted_token_can_be_paused(tmp_path: Path) -> None:
-    async with started(tmp_path, access=True) as cluster:
-        create = ("tokens", "create", "ann", "--id", "a", "--role", "all", "-o", "name")
-        await cluster.succeeds("roles", "set", "all", "admin *")
-        token = (await cluster.succeeds(*create)).strip()
-        async with AsyncClient(cluster.members["n1"].url, token=token) as client:
-            await client.schedule("sales").set(every="1h", tube="reports")
-        await cluster.succeeds("tokens", "delete", "a", "--pause-schedules")
-        shown = await cluster.succeeds("schedules", "show", "sales", "-o", "json")
-        assert [json.loads(shown)[name] for name in ("state", "principal")] == ["paused", "ann"]

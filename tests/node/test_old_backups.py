@@ -31,9 +31,12 @@ from coterie.api.schedules import JobTemplate, ScheduleView
 from coterie.cli.admin.backup import verify
 from coterie.gateway.credentials.principals import Principals
 from coterie.machine import invariants
+from coterie.machine.machine import Machine
+from coterie.node.old_backups import converted
 from coterie.node.recovery import conversion_notes, read_backup
 from coterie.storage.backups import BackupReader, read_state
 from coterie.testing.local_node import LocalNode
+from coterie.wire import snapshot
 from tests.cli.running import finish
 from tests.machine.drive import Drive
 from tests.node.test_recovery import restore
@@ -212,6 +215,18 @@ def test_the_restore_lists_the_schedules_of_runners_which_are_paused(drive: Driv
     names = [line.split()[0] for line in renamed.splitlines()[1:]]
     assert [len(name) for name in names] == [len("a/b/c~") + 12, limits.NAME_BYTES_MAX]
     assert {schedule(drive, name).job.body for name in ("a/b/c", names[0])} == {b"of a", b"of a/b"}
+
+
+def test_a_pause_of_all_schedules_of_a_principal_is_completed() -> None:
+    """The backup was made while `coterie tokens delete --pause-schedules` was in progress."""
+    rows = [*snapshot.decode(read_state(BACKUP, BackupReader("old")))]
+    owner = read_backup(BACKUP)[1].schedules.by_name["cron/nightly"].principal
+    kinds = [row[0] for row in rows]
+    rows.insert(kinds.index("end"), ["pending", [["pausing", owner]]])
+    rows.insert(kinds.index("roles"), ["pausing principals", [[owner, "", ""]]])
+    machine = Machine.load(converted(rows))
+    assert invariants.summary(machine) == []
+    assert all(one.paused for one in machine.schedules.by_name.values() if one.principal == owner)
 
 
 def test_roles_get_schedules_as_they_had_tasks_and_no_tube(drive: Drive) -> None:

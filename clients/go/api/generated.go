@@ -2256,15 +2256,13 @@ type DeleteToken struct {
 	ID string `json:"-"`
 	// true: also revoke all sessions of its principal, including those of its other tokens
 	RevokeSessions bool `json:"-"`
-	// true: also pause all schedules of its principal; the response comes when all are paused
-	PauseSchedules bool `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 }
 
 // Request implements [Operation].
 func (o DeleteToken) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: "/v1/tokens/{id}", Operation: "deleteToken", IdempotencyKey: o.IdempotencyKey}.with(param{"id", o.ID}, param{"revoke_sessions", o.RevokeSessions}, param{"pause_schedules", o.PauseSchedules}), new(struct{})
+	return Request{Method: "DELETE", Path: "/v1/tokens/{id}", Operation: "deleteToken", IdempotencyKey: o.IdempotencyKey}.with(param{"id", o.ID}, param{"revoke_sessions", o.RevokeSessions}), new(struct{})
 }
 
 // ListTokens is the operation GET /v1/tokens. List the tokens by id.

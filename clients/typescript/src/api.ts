@@ -3117,7 +3117,6 @@ export type DeleteTokenCommand = {
   call: "deleteToken";
   id: string;
   revoke_sessions?: boolean;
-  pause_schedules?: boolean;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
 export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | RotateAdmissionKeyCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | DeleteJobsCommand | ReleaseJobCommand | FailJobCommand | TouchJobCommand | CancelJobCommand | CancelJobByKeyCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | SetScheduleCommand | DeleteScheduleCommand | RunScheduleCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
@@ -4600,8 +4599,6 @@ export interface Operations {
       id: string;
       /** true: also revoke all sessions of its principal, including those of its other tokens */
       revoke_sessions?: boolean;
-      /** true: also pause all schedules of its principal; the response comes when all are paused */
-      pause_schedules?: boolean;
     };
     response: null;
   };
@@ -4909,7 +4906,7 @@ export const routes = {
   deleteRole: {"call": "DELETE /v1/roles/{role}"},
   listRoles: {"call": "GET /v1/roles", "query": ["prefix", "after", "limit", "consistency"]},
   setToken: {"call": "PUT /v1/tokens/{id}", "body": true},
-  deleteToken: {"call": "DELETE /v1/tokens/{id}", "query": ["revoke_sessions", "pause_schedules"]},
+  deleteToken: {"call": "DELETE /v1/tokens/{id}", "query": ["revoke_sessions"]},
   listTokens: {"call": "GET /v1/tokens", "query": ["prefix", "after", "limit", "consistency"]},
   getIdentity: {"call": "GET /v1/whoami", "query": ["consistency"]},
   getUsage: {"call": "GET /v1/usage", "query": ["all", "consistency"]},

@@ -164,7 +164,6 @@ class DeleteToken(Command, frozen=True, tag=173):
 
     id: Name
     revoke_sessions: bool = False
-    pause_schedules: bool = False
 
 
 class RoleSet(Outcome, frozen=True, tag=170):
@@ -303,10 +302,6 @@ REVOKE_SESSIONS = switch(
     "revoke_sessions",
     "true: also revoke all sessions of its principal, including those of its other tokens",
 )
-PAUSE_SCHEDULES = switch(
-    "pause_schedules",
-    "true: also pause all schedules of its principal; the response comes when all are paused",
-)
 
 OPERATIONS = (
     write("PUT /v1/roles/{role}", SetRole, RoleSet, QueueFull, body=SetRoleBody),
@@ -321,7 +316,7 @@ OPERATIONS = (
         TokenDeleted,
         AccessTokenNotFound,
         body=Nothing,
-        query=(REVOKE_SESSIONS, PAUSE_SCHEDULES),
+        query=(REVOKE_SESSIONS,),
     ),
     read(
         "GET /v1/tokens", TokenPage, query=(PREFIX, AFTER, LIMIT), summary="List the tokens by id."

@@ -203,6 +203,8 @@ class _Tasks:
         self._names: dict[tuple[str, str], str] = {}
         self._taken: set[str] = set()
         self._pending: dict[tuple[str, str], None] = {}
+        # The principals whose schedules 0.5.0 had begun to pause. The conversion completes that.
+        self._pausing: set[str] = set()
         self._of_runners: list[str] = []
         self._renamed: list[str] = []
 
@@ -257,7 +259,7 @@ class _Tasks:
                 self._pending["schedule", self._name(*name.split("\n"))] = None
             elif kind == "failed jobs of a schedule":
                 self._pending[kind, self._name(*name.split("\n"))] = None
-            else:
+            elif kind != "pausing":
                 self._pending[kind, name] = None
 
     def take_pending(self) -> list[Fields]:
@@ -276,6 +278,7 @@ class _Tasks:
             runs[run[0], run[1]].append(run)
         # The ids that a deletion or a replacement in progress leaves.
         kept = {pool[0]: {*(pool[5][0] or ())} for pool in old["pools"] if pool[5]}
+        self._pausing = {principal for principal, *_ in old["pausing principals"]}
         schedules, tasks = [], []
         for task in old["tasks"]:
             pool, id = task[:2]
@@ -289,7 +292,6 @@ class _Tasks:
         # A worker may have waited beside tasks that it did not accept.
         self.add_pending([["task", pool] for pool, *_ in old["task places"]])
         yield ["schedules", sorted(schedules, key=lambda schedule: schedule[0])]
-        yield ["pausing principals", [[name, ""] for name, *_ in old["pausing principals"]]]
         yield ["pools", [pool for pool in old["pools"] if pool[0] not in only_schedules]]
         yield ["pool workers", [[*one[:5], one[6], False] for one in old["pool workers"]]]
         yield ["tasks", sorted(tasks, key=lambda task: (task[0], task[9]))]
@@ -319,6 +321,8 @@ class _Tasks:
             self._of_runners.append(name)
             job = [pool, 0, 60_000, None, None, None, None, None]
             paused, due_at_ms, buffered_ms, failures = True, None, None, 0
+        if principal in self._pausing:
+            paused, due_at_ms, failures = True, None, 0
         if buffered_ms is not None:
             self._pending["schedule", name] = None  # It may have waited for a runner.
         tube, *options, job_name, retry = job

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
-from tests.cli.machine import Shell
+from coterie import Client
+from coterie.gateway.credentials.principals import Principals, root_token
+from tests.cli.machine import Shell, serving
 
 
 def test_settings_that_are_left_out_stay(shell: Shell) -> None:
@@ -120,6 +123,32 @@ def test_a_schedule_stays_paused_until_it_is_resumed(shell: Shell) -> None:
     ):
         ran = shell.line(f"coterie schedules {words}")
         assert (ran.out.split()[-1] == "yes", "next runs" in ran.err) == (is_paused, not is_paused)
+
+
+def test_the_schedules_of_a_principal_are_paused(tmp_path: Path) -> None:
+    """The list of schedules has several pages. A repeat finds nothing left to pause."""
+    root, many = root_token(b"secret"), [f"{number:03}" for number in range(120)]
+    with serving(principals=Principals([b"secret"], is_on=True)) as endpoint:
+        shell = Shell(endpoint, tmp_path, {"COTERIE_ACCESS_TOKEN": root})
+        token = shell.line("coterie tokens create ann --role admin -o name").out.strip()
+        with Client(endpoint, token=token) as ann:
+            for name in many:
+                ann.schedule(name).set(every="1h", tube="t")
+        shell.line("coterie schedules set other --every 1h --tube t")
+        for words in ("", "other --principal ann", "--principal ''"):
+            assert shell.line(f"coterie schedules pause {words}").code == 2
+        assert shell.line("coterie schedules pause --principal ann -o name").out.split() == many
+        ran = shell.line("coterie schedules pause --principal ann")
+        assert (ran.code, ran.out, "no schedule" in ran.err) == (0, "", True)
+        with Client(endpoint, token=root) as client:
+            assert [one.name for one in client.schedules() if not one.paused] == ["other"]
+
+
+def test_a_role_can_lose_its_rights_and_keep_its_limits(shell: Shell) -> None:
+    shell.line("coterie roles set r 'use *' --rate 5 --memory-limit 1MB")
+    assert shell.line("coterie roles set r 'use *' --unset rights").code == 2
+    role = json.loads(shell.line("coterie roles set r --unset rights --unset rate -o json").out)
+    assert (role["rights"], role.get("rate"), role["memory_limit"]) == ([], None, 1_000_000)
 
 
 def test_a_task_stays_permanent_until_that_is_changed(shell: Shell) -> None:

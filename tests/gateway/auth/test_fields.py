@@ -30,7 +30,7 @@ FIELDS = {
         "SetRole": "role rights rate memory_limit named",
         "DeleteRole": "role",
         "SetToken": "id digest principal roles ttl_ms",
-        "DeleteToken": "id revoke_sessions pause_schedules",
+        "DeleteToken": "id revoke_sessions",
     },
     "use sessions": {
         "OpenSession": "nonce ttl_ms name meta sweep_ms ksuid",

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import random
-from itertools import product
 
 import pytest
 
@@ -14,7 +13,6 @@ from coterie.api.access import (
     RoleNotFound,
     SetRole,
     SetToken,
-    TokenDeleted,
     TokenSet,
 )
 from coterie.api.jobs import (
@@ -23,9 +21,8 @@ from coterie.api.jobs import (
     PutJob,
     ReserveJobs,
 )
-from coterie.api.schedules import JobTemplate, SetSchedule, Timing
 from coterie.api.schema.base import Command
-from tests.machine.drive import Drive, set_steps
+from tests.machine.drive import Drive
 from tests.machine.snapshots import load_checked
 
 DIGEST = "0" * 64
@@ -114,25 +111,6 @@ def test_the_ceiling_outlasts_the_last_token() -> None:
     assert len(drive.machine.core.accounts.ceilings.last_roles) < 4
     drive.one(SetToken("a", DIGEST, "ann", ()))
     assert puts(drive, "ann") == 20
-
-
-@pytest.mark.parametrize("pauses", [False, True])
-def test_the_deletion_of_a_token_can_pause_schedules_in_steps(
-    pauses: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    drive, hourly = Drive(), Timing(3_600_000)
-    drive.ask(SetToken("a", DIGEST, "ann", ()), SetToken("b", DIGEST, "ann", ()))
-    for drive.principal, number in product(("ann", "bob"), range(40)):
-        drive.one(SetSchedule(f"{number}-{drive.principal}", hourly, JobTemplate("t")))
-    assert drive.one(DeleteToken("a")) == TokenDeleted("a", "ann")
-    set_steps(monkeypatch, 20)
-    deleted = drive.one(DeleteToken("b", pause_schedules=pauses))
-    assert (deleted, drive.machine.is_closing(deleted)) == (TokenDeleted("b", "ann"), pauses)
-    while drive.machine.is_closing(deleted):
-        drive.machine = load_checked(drive.machine.dump())
-        drive.at(0)
-    schedules = drive.machine.schedules.by_name.values()
-    assert [one.principal for one in schedules if one.paused] == ["ann"] * 40 * pauses
 
 
 @pytest.mark.parametrize(("role", "principal"), [("cert:ann", "cert:ann"), ("old", "fronts:old")])

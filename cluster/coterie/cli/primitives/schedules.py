@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 from zoneinfo import ZoneInfo
@@ -14,6 +15,7 @@ from coterie.api.schema.durations import spell
 from coterie.cli.primitives.jobs import RETRY_OPTIONS, TUBES, with_retry
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
+from coterie.cli.support.options import echo_err
 from coterie.cli.support.verbs import (
     PrimitiveCommand,
     Verb,
@@ -98,6 +100,31 @@ def next_runs(client: BlockingClient, values: dict[str, Any], response: Any) -> 
     return "\n".join(lines)
 
 
+def names_to_pause(client: BlockingClient, values: dict[str, Any]) -> dict[str, Any]:
+    """Return a list with NAME, or with the schedules of --principal that are not paused.
+
+    Raises:
+        click.UsageError: both or neither are given.
+    """
+    name, principal = values["name"], values["principal"]
+    if bool(name) == bool(principal):
+        raise click.UsageError("give either NAME or --principal")
+    if name:
+        return {"name": [name]}
+    names: list[str] = []
+    after = None
+    while True:
+        page = client.send(operations.list_schedules(after=after))
+        names += (
+            one.name for one in page.schedules if one.principal == principal and not one.paused
+        )
+        if (after := page.next) is None:
+            break
+    if not names:
+        echo_err(f'"{principal}" has no schedule that you may read and that is not paused')
+    return {"name": names}
+
+
 def overview(page: dict[str, Any]) -> list[dict[str, Any]]:
     """Return a row for each schedule of a list."""
     return [
@@ -174,14 +201,26 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="pause",
-            summary="Pause a schedule. The jobs that it has put still run.",
+            summary="Pause a schedule, or all of a principal. The jobs that they have put still run.",
             details='With access control, this needs the right "admin schedules/NAME".',
             operation=operations.set_schedule,
-            parameters=(_NAME,),
+            parameters=(
+                replace(_NAME, is_required=False),
+                option(
+                    "principal",
+                    "Instead of NAME: all schedules that this principal owns, and that you may read.",
+                ),
+            ),
+            select=names_to_pause,
+            # Not in batches: a cluster that is short of memory or disk space refuses these.
+            one_request_per="name",
             make_body=lambda _: {"paused": True},
             columns=_COLUMNS,
             id_field="name",
-            examples=("coterie schedules pause backup",),
+            examples=(
+                "coterie schedules pause backup",
+                "coterie schedules pause --principal mailer",
+            ),
         ),
         Verb(
             name="resume",

@@ -67,17 +67,12 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="delete",
+            details='The schedules of its principal continue; see "coterie schedules pause --principal".',
             operation=operations.delete_token,
             parameters=(
                 option(
                     "revoke_sessions",
                     "Also revoke all sessions of its principal, including those of its other tokens.",
-                    location="query",
-                    kind="switch",
-                ),
-                option(
-                    "pause_schedules",
-                    "Also pause all schedules of its principal, which continue otherwise.",
                     location="query",
                     kind="switch",
                 ),

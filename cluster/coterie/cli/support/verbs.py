@@ -107,6 +107,7 @@ class Verb:
         success: returns whether the exit code is 0 instead of 1; or a field that must be true.
         one_request_per: parameter with several values; a request is sent for each value.
         is_batched: several such requests are sent in atomic batches.
+        select: completes the values of the parameters with names that it reads from the cluster.
         variant: returns the verb to run instead, for these values of the parameters.
         prepare: completes the values of the parameters, for example from standard input.
         make_body: returns the request body if it differs from the parameters.
@@ -134,6 +135,7 @@ class Verb:
     success: str | Callable[[FieldValues], bool] | None = None
     one_request_per: str | None = None
     is_batched: bool = False
+    select: Callable[[BlockingClient, FieldValues], FieldValues] | None = None
     variant: Callable[[Verb, FieldValues], Verb] | None = None
     prepare: Callable[[FieldValues], FieldValues] | None = None
     make_body: Callable[[FieldValues], FieldValues] | None = None
@@ -373,6 +375,8 @@ def _execute(
     try:
         for name in (one.name for one in verb.parameters if one.kind == "job"):
             values[name] = _with_job_ids(client, values[name], is_stale)
+        if verb.select is not None:
+            values = verb.select(client, values)
     except CoterieError as error:
         exit_with(exits.code_of(error, is_read=True), exits.describe(error, form, command=command))
     if verb.variant is not None:

@@ -10,7 +10,6 @@ import {
   filter,
   heading,
   hint,
-  html,
   meter,
   moment,
   nothing,
@@ -96,16 +95,11 @@ const deleteToken = ({ id, principal }) =>
   button({
     label: "Delete",
     question: `Delete token “${id}” of ${principal}?`,
-    effect: "All further requests with it are refused, including keepalives. This cannot be undone.",
+    effect: `All further requests with it are refused, including keepalives. This cannot be undone. The schedules of ${principal} continue.`,
     needs: ["admin access"],
     isDangerous: true,
-    fields: html`
-      <label class="notice">
-        <input type="checkbox" name="pause" />
-        <span>Also pause all schedules of ${principal}. Otherwise, they continue.</span>
-      </label>`,
-    async run(send, fields) {
-      await send("DELETE /v1/tokens/{id}", { id, pause_schedules: fields.has("pause") || undefined });
+    async run(send) {
+      await send("DELETE /v1/tokens/{id}", { id });
       return `Token “${id}” was deleted.`;
     },
   });

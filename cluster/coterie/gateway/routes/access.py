@@ -70,8 +70,7 @@ def _mistake_in(right: str) -> str | None:
 
 
 def _delete_token(request: ParsedRequest) -> DeleteToken:
-    id, query = check_name(request.path["id"], "id"), request.query
-    return DeleteToken(id, query["revoke_sessions"], query["pause_schedules"])
+    return DeleteToken(check_name(request.path["id"], "id"), request.query["revoke_sessions"])
 
 
 def _set_token(request: ParsedRequest) -> Command:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 
 import msgspec
 from sortedcontainers import SortedDict, SortedList
@@ -185,12 +185,9 @@ class Access(Primitive):
 
     kind = "access"
 
-    def __init__(
-        self, core: Core, revoke_sessions: Handler, pause_schedules: Callable[[str], None]
-    ) -> None:
+    def __init__(self, core: Core, revoke_sessions: Handler) -> None:
         self._core = core
         self._revoke_sessions = revoke_sessions
-        self._pause_schedules = pause_schedules
         self.roles = Roles(core.accounts.ceilings)
         self.tokens = AccessTokens(core.accounts)
         self.names = self.roles.names
@@ -268,8 +265,6 @@ class Access(Primitive):
         principal = token.principal
         if command.revoke_sessions:
             self._revoke_sessions(RevokeSessions(principal, "token deleted"), request)
-        if command.pause_schedules and self._core.accounts.of(principal).numbers["schedules"]:
-            self._pause_schedules(principal)
         self.revision += 1
         return TokenDeleted(command.id, principal)
 

@@ -41,7 +41,6 @@ from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.schedules.due_times import DueTimes
-from coterie.machine.primitives.schedules.pausing import Pausing
 from coterie.machine.primitives.schedules.records import (
     KIND,
     LAYOUT,
@@ -69,7 +68,6 @@ class Schedules(WallTimePrimitive):
         self.names = self.by_name
         self.runs = Runs(core, jobs, self.by_name)
         self.due_times = DueTimes(core, self.runs)
-        self.pausing = Pausing(core, self.by_name, self.due_times)
         self.handlers = {
             SetSchedule: self.set,
             DeleteSchedule: self.delete,
@@ -78,10 +76,7 @@ class Schedules(WallTimePrimitive):
         }
         self.timers = {SCHEDULE_DUE: self.due_times.due}
         self.growths = {SetSchedule: self._growth}
-        self.tables = (
-            Table("schedules", ScheduleRecord, self._dump, self._load),
-            self.pausing.table,
-        )
+        self.tables = (Table("schedules", ScheduleRecord, self._dump, self._load),)
 
     # Commands.
 
