@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
@@ -15,6 +14,7 @@ from coterie.storage.disk import OsDisk
 from coterie.storage.snapshots import SnapshotStore
 from coterie.wire.frames import SnapshotHead
 from jepsen.progress import until
+from jepsen.small_disk import CannotMountError, small_disk
 from tests.integration.cluster import Cluster, Reply, started
 
 SETTINGS = {"snapshot_bytes": "2MiB", "segment_bytes": "1MiB"}
@@ -23,18 +23,13 @@ SETTINGS = {"snapshot_bytes": "2MiB", "segment_bytes": "1MiB"}
 @pytest.fixture
 def folder(tmp_path: Path) -> Iterator[Path]:
     """Return the folder for a cluster in which n1 has a disk of 32 MiB."""
-    (disk := tmp_path / "disk").mkdir()
-    script = f"mount -t tmpfs -o size=32m tmpfs {disk} && echo mounted && cat"
-    command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as owner:
-        assert owner.stdout is not None
-        if not owner.stdout.readline():
-            pytest.skip("this user cannot mount a file system")
-        folder = tmp_path / "cluster"
-        for name in ("n2", "n3"):
-            (folder / name).mkdir(parents=True)
-        (folder / "n1").symlink_to(f"/proc/{owner.pid}/root{disk}")
-        yield folder
+    try:
+        with small_disk(tmp_path / "n1", 32 << 20):
+            for name in ("n2", "n3"):
+                (tmp_path / name).mkdir()
+            yield tmp_path
+    except CannotMountError as error:
+        pytest.skip(str(error))
 
 
 async def put(cluster: Cluster) -> Reply:

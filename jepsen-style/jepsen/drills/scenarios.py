@@ -434,6 +434,7 @@ SCENARIOS: Final = (
     Scenario(script=leader_freezes, prepare=Site.balance),
     Scenario(script=slow_disk, has_disk_faults=True),
     Scenario(script=full_disk, has_disk_faults=True),
+    Scenario(script=limits.backlog_on_small_disk, affected=_JOBS, is_heavy=True),
     Scenario(script=overload, is_heavy=True),
     Scenario(script=batch_flood, is_heavy=True),
     Scenario(script=token_expires, virtual_nodes=1, prepare=_with_old_token, affected=MAIL, may_lose=MAIL),

@@ -6,11 +6,12 @@ import asyncio
 import contextlib
 import os
 import random
+import shutil
 import ssl
 import sys
 import tempfile
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 
 import aiohttp
@@ -27,6 +28,7 @@ from coterie.storage.disk import OsDisk
 from jepsen import testbed, toxiproxy
 from jepsen.ports import claimed_ports
 from jepsen.preload import disk
+from jepsen.small_disk import small_disk
 from jepsen.tools import toxiproxy_server
 from jepsen.tools.debian_programs import TOOLS
 
@@ -175,10 +177,11 @@ class RealSite(Site):
         groups: for nodes with a limit of memory, the files from `control_group`. They apply from the next start.
     """
 
-    def __init__(self, bed: testbed.Testbed) -> None:
+    def __init__(self, bed: testbed.Testbed, after_nodes: contextlib.ExitStack) -> None:
         super().__init__(bed)
         self.bed = bed
         self.groups: dict[str, Path] = {}
+        self._after_nodes = after_nodes
 
     async def start(self, *names: str) -> None:
         for name in names or self.names:
@@ -190,6 +193,16 @@ class RealSite(Site):
     async def kill(self, *names: str) -> None:
         await self.bed.kill9(*names)
 
+    async def move_to_small_disk(self, name: str, size: int) -> Callable[[int], object]:
+        """Restart a node on a disk of `size` bytes, and return a function that changes its size."""
+        await self.kill(name)
+        folder = self.bed.folder / name
+        moved = folder.rename(folder.with_suffix(".moved"))
+        resize = self._after_nodes.enter_context(small_disk(folder, size))
+        shutil.copytree(moved, folder, dirs_exist_ok=True)
+        await self.start(name)
+        return resize
+
 
 @contextlib.asynccontextmanager
 async def real_site(
@@ -200,11 +213,11 @@ async def real_site(
     assert program is not None, "toxiproxy is missing; run `make toxiproxy`"
     assert shim or not has_disk_faults, "this drill needs a C compiler"
     settings = {**dict.fromkeys(testbed.SETTINGS), **settings}
-    with toxiproxy.serve(program) as server:
+    with toxiproxy.serve(program) as server, contextlib.ExitStack() as after_nodes:
         async with testbed.opened(
             folder, server, nodes=nodes, slots=0, settings=settings, equipment=["shim"], shim=shim
         ) as bed:
-            yield (site := RealSite(bed))
+            yield (site := RealSite(bed, after_nodes))
             site.complaints += [*map(str, bed.crashes), *map(": ".join, bed.complaints)]
 
 
