@@ -14,7 +14,6 @@ from coterie.machine.machine import Machine
 NOT_REPLICATED = {
     # Of the current entry.
     "Core": {"level", "decisions", "answers", "events", "tallies"},
-    "Accounts": {"quota"},
     "Budget": {"left", "_given"},
     # Of this node.
     "Machine": {"history", "_key_min_age_ms"},

@@ -269,6 +269,12 @@ def test_the_limit_of_an_absent_voter_stays_until_it_is_removed(make: Make, rest
         nodes.answer(nodes.submit(name, PUT))
 
 
+def test_the_limit_of_an_absent_voter_is_in_the_snapshot(make: Make) -> None:
+    """A node may have no later entry to replay."""
+    machine = with_small_voter_away(make)["a"].machine
+    assert Machine.load(machine.dump()).core.accounts.quota == machine.core.accounts.quota > 0
+
+
 def test_the_limit_rises_when_the_absent_voter_returns_with_more_memory(make: Make) -> None:
     nodes = with_small_voter_away(make)
     nodes.start("c")

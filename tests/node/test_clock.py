@@ -121,7 +121,7 @@ class TestWallClock:
         for _ in range(8):
             wall.note("n0", 100_000 - 5_000)
         assert wall.skews_ms() == {"n0": -5_000}
-        wall.forget("n0")
+        wall.keep_only(["n1"])
         assert wall.skews_ms() == {}
 
 

@@ -7,6 +7,7 @@ import pytest
 from coterie.api.jobs import PutJob
 from coterie.host.clock import SKEW_MS_MAX
 from coterie.machine.primitives.jobs.tubes import DELAYED
+from coterie.wire import frames
 from coterie.wire.frames import MembersRequest
 from tests.node.nodes import Make, Nodes
 
@@ -66,7 +67,19 @@ def test_the_wrong_clock_of_an_absent_member_confirms_no_other(
     nodes = with_job_for_next_month(make)
     set_clocks(nodes, "c", ahead_ms)
     nodes.crash("c")
+    nodes.run(0.1)
     set_clocks(nodes, second, ahead_ms)
+    assert_not_early(nodes)
+
+
+def test_a_report_after_the_end_of_its_connection_does_not_stay(make: Make) -> None:
+    nodes = with_job_for_next_month(make)
+    set_clocks(nodes, "c", YEAR_MS)
+    status = nodes["c"].health.message(nodes.now(), wall_ms=nodes.wall_ms() + YEAR_MS, sync_s=0)
+    nodes["a"].receive(nodes.admissions["c"].hello("a"), frames.encode(status))
+    nodes.crash("c")
+    nodes.run(1.0)
+    set_clocks(nodes, "a", YEAR_MS)
     assert_not_early(nodes)
 
 

@@ -4546,15 +4546,17 @@ type StaleToken struct {
 //
 // `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps
 // its log, and tries again. `missing_file` is null unless a file of the data folder was deleted or
-// replaced while the node runs: it still serves, but cannot restart.
+// replaced while the node runs: it still serves, but cannot restart. `temporary_bytes` are in use only
+// until the snapshot in progress has replaced the previous one.
 type Storage struct {
-	DiskBytes     int64  `json:"disk_bytes"`
-	DiskFreeBytes int64  `json:"disk_free_bytes"`
-	LogBytes      int64  `json:"log_bytes"`
-	SnapshotBytes *int64 `json:"snapshot_bytes"`
-	SnapshotAtMs  *int64 `json:"snapshot_at_ms"`
-	SnapshotError string `json:"snapshot_error,omitzero"`
-	MissingFile   string `json:"missing_file,omitzero"`
+	DiskBytes      int64  `json:"disk_bytes"`
+	DiskFreeBytes  int64  `json:"disk_free_bytes"`
+	LogBytes       int64  `json:"log_bytes"`
+	SnapshotBytes  *int64 `json:"snapshot_bytes"`
+	SnapshotAtMs   *int64 `json:"snapshot_at_ms"`
+	SnapshotError  string `json:"snapshot_error,omitzero"`
+	MissingFile    string `json:"missing_file,omitzero"`
+	TemporaryBytes int64  `json:"temporary_bytes,omitzero"`
 }
 
 // TaskNotFound is a schema of the API. No such task.

@@ -2372,7 +2372,7 @@ export type NodeView = {
   lag_ms?: number | null;
   limits_reached?: Array<LimitReached>;
 };
-/** The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970. `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its log, and tries again. `missing_file` is null unless a file of the data folder was deleted or replaced while the node runs: it still serves, but cannot restart. */
+/** The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970. `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its log, and tries again. `missing_file` is null unless a file of the data folder was deleted or replaced while the node runs: it still serves, but cannot restart. `temporary_bytes` are in use only until the snapshot in progress has replaced the previous one. */
 export type Storage = {
   disk_bytes: number;
   disk_free_bytes: number;
@@ -2381,6 +2381,7 @@ export type Storage = {
   snapshot_at_ms: number | null;
   snapshot_error?: string | null;
   missing_file?: string | null;
+  temporary_bytes?: number;
 };
 /** A limit that has refused requests at one node in the last minute. `code` is that of the errors. `what` is the thing that is limited, such as "jobs" or "waiters of a lock", and `limit` its maximum if that is a number. `kind` and `name` say whose limit it is: that of the cluster, a node, a principal, or an object such as a lock. `name` is empty if the client may not read that object. `count` is the number of refusals since the last minute without any, and `last_ms` the time since the last one. */
 export type LimitReached = {

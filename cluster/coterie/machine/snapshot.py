@@ -3,7 +3,7 @@
 Equal states give equal rows, in the same order, and a state loaded from rows gives the same rows
 again. Rows contain integers, booleans, text, bytes, None and lists; `wire/snapshot.py` encodes them.
 
-    ["machine", version, level, index, now_ms, last_token, arrivals, running digest, wall_ms]
+    ["machine", version, level, index, now_ms, last_token, arrivals, running digest, wall_ms, memory_quota]
     [kind, records] for "sessions", then the tables of each primitive, then
     "ending sessions", "waits", "asked", "origins", "answers", "keys", "receivers",
     "pending", "turn", "backlog", "releases", "blocked"
@@ -66,6 +66,7 @@ class Head(Record):
     arrivals: int
     running_digest: Annotated[bytes, msgspec.Meta(min_length=8, max_length=8)]
     wall_ms: int
+    memory_quota: int = 0
 
 
 class _SessionRecord(Record):
@@ -201,6 +202,7 @@ def dump(core: Core, level: int, index: int, running_digest: bytes) -> Iterator[
         core.arrivals,
         running_digest,
         core.wall_ms,
+        core.accounts.quota,
     ]
     total = 0
     for kind, record_type, records in _tables(core, level):
@@ -396,6 +398,7 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> tuple[Head, list
     core.tokens.index = head.index
     core.now_ms = head.now_ms
     core.wall_ms = head.wall_ms
+    core.accounts.quota = head.memory_quota
     core.tokens.last = head.last_token
     core.arrivals = head.arrivals
     restoring = Restoring(core.sessions)

@@ -8,7 +8,7 @@ therefore never expire a session early.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 
 from coterie.host.clock import SKEW_MS_MAX
 
@@ -98,9 +98,9 @@ class WallClock:
             self._seen.setdefault(peer, deque(maxlen=_REPORTS_KEPT)).append(peer_ms - steady_ms)
             self._agree(self._wall_ms() - steady_ms)
 
-    def forget(self, peer: str) -> None:
-        """Remove the wall clock of a disconnected peer."""
-        self._seen.pop(peer, None)
+    def keep_only(self, present: Container[str]) -> None:
+        """Remove the wall clocks of all other peers."""
+        self._seen = {peer: seen for peer, seen in self._seen.items() if peer in present}
 
     def skews_ms(self) -> Mapping[str, int]:
         """Return by peer how far its clock is ahead of this node's."""

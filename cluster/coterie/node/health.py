@@ -255,7 +255,7 @@ class Health:
     # ---- status messages
 
     def measure(self, now: float) -> None:
-        """Measure memory, disk and round trips, and combine them with the reports of the peers."""
+        """Measure memory, disk and round trips, and combine them with the recent reports of the peers."""
         engine = self._engine
         was_whole, self._storage = self.missing_file is None, self._measure_storage(engine)
         if was_whole and self.missing_file is not None:
@@ -264,6 +264,8 @@ class Health:
                 extra={"file": self.missing_file},
             )
         self._memory = self._measure_memory()
+        # Not at the end of a connection: a frozen peer is still connected, and a status can arrive after that end.
+        self._wall_clock.keep_only(self._peers.current(now))
         reports = self._peers.reports(now, engine.members_index)
         reports[self._settings.node] = Report(
             self._memory, self._storage, True, self._settings.memory_max

@@ -404,7 +404,6 @@ class Node:
         self._peers.disconnect(peer)
         # Its data folder can be exchanged now, and this node may be restarted before it is back.
         self._store_at = self._status_at = self._clock()
-        self.wall_clock.forget(peer)
         self._transfers.on_disconnected(peer)
         self.engine.disconnected(peer)
 

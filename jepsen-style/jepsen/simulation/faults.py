@@ -211,6 +211,40 @@ def wrong_clock(world: World, rng: random.Random) -> Nemesis:
     world.log("clocks", f"{names}: correct again")
 
 
+def absence(world: World, rng: random.Random) -> Nemesis:
+    """Stop a node, whose clock may be wrong. Meanwhile, another clock becomes as wrong, and a node may restart.
+
+    At any time, at most one running node has a wrong clock.
+    """
+    if world.has_absence:
+        return
+    world.has_absence = True
+    gone, other = rng.sample([*world.hosts.values()], 2)
+    ahead_ms = 366 * 86_400_000 * rng.choice((1, 1, -1))
+    first = rng.choice((gone, other, None))
+    if first is not None:
+        first.wall_ahead_ms = ahead_ms
+        world.log("clocks", f"{first.name}: off by {ahead_ms / 1000:+.0f} s")
+    yield rng.randrange(SECOND)
+    gone.kill(power=_power(world, rng))
+    names = [name for name in world.names if name != gone.name]
+    yield SECOND  # Until the next status is due, its last report may count.
+    other.wall_ahead_ms = ahead_ms
+    world.log("clocks", f"{other.name}: off by {ahead_ms / 1000:+.0f} s")
+    for _ in range(rng.randrange(3)):
+        yield rng.randrange(SECOND)
+        host = world.hosts[rng.choice(names)]
+        host.kill(power=_power(world, rng))
+        yield down_us(rng) // 4
+        host.start()
+    yield rng.randrange(SECOND, 3 * SECOND)
+    gone.wall_ahead_ms = other.wall_ahead_ms = 0
+    world.log("clocks", "all are correct again")
+    gone.start()
+    yield 6 * SECOND  # Nodes need some reports to notice that a clock was set back.
+    world.has_absence = False
+
+
 def stall(world: World, rng: random.Random) -> Nemesis:
     """Stall the disk of a leader during a round, and then kill it."""
     leader = world.leader()
@@ -617,6 +651,7 @@ FAULTS: dict[str, Fault] = {
     "pause_in_round": pause_in_round,
     "slow_disk": slow_disk,
     "wrong_clock": wrong_clock,
+    "absence": absence,
     "stall": stall,
     "pause_all": pause_all,
     "cut_install": cut_install,

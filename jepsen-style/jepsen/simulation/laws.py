@@ -1,4 +1,4 @@
-"""Liveness checks for clusters with only a few faults.
+"""Checks for clusters with only a few faults; most are of liveness.
 
 The plan selects them. The time limits are virtual, and much higher than the engine needs, but lower
 than without the guard.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Mapping
 
+from coterie.host.clock import SKEW_MS_MAX
 from jepsen.simulation.network import MS
 from jepsen.simulation.world import World
 
@@ -71,9 +72,21 @@ def a_hand_over_works(world: World) -> Watch:
     yield 0
 
 
+def wall_time_is_not_ahead(world: World) -> Watch:
+    """A single running node with a wrong clock makes no job early, even while another node is absent."""
+    while not world.is_calm:
+        right_ms = max(host.wall_ms() - host.wall_ahead_ms for host in world.hosts.values())
+        # A node that knows too few clocks continues by its monotonic clock, which drifts.
+        margin_ms = SKEW_MS_MAX + int(world.plan.drift * 10_000)
+        if (ahead_ms := world.latest_wall_ms - right_ms) > margin_ms:
+            world.complain("wall time is not ahead", f"an entry is ahead by {ahead_ms} ms")
+        yield 20 * MS
+
+
 LAWS: Mapping[str, Callable[[World], Watch]] = {
     "a leader is there": a_leader_is_there,
     "a healthy leader stays": a_healthy_leader_stays,
     "followers apply at once": followers_apply_at_once,
     "a hand-over works": a_hand_over_works,
+    "wall time is not ahead": wall_time_is_not_ahead,
 }

@@ -124,7 +124,7 @@ class Plan:
         queue: capacity of a leader for requests; small queues are often full.
         append_bytes_max: with small values, followers catch up in many steps.
         election_max: maximum election timeout in seconds; small values cause concurrent elections.
-        laws: names of the liveness checks in laws.py that apply.
+        laws: names of the checks in laws.py that apply.
         drift: clocks run at 1 ± this.
         workload: name of the module in workloads/.
         versions: nodes start with an earlier version, and are upgraded to `jepsen.simulation.next_version` and back.
@@ -135,6 +135,7 @@ class Plan:
         injections: exactly these faults, instead of random ones.
         principals: requests have a principal, which depends on their node.
         priorities: each start of a node has a random `leader_priority`.
+        has_small_node: the last founder has much less memory than the others.
     """
 
     seed: int
@@ -166,6 +167,7 @@ class Plan:
     faults_while_founding: bool = False
     principals: bool = False
     priorities: bool = False
+    has_small_node: bool = False
     write_gap_us: int = 0
     has_learner: bool = False
     founding_stop: int | None = None
@@ -181,6 +183,7 @@ class Plan:
             f"lulls of {self.lull_us // SECOND} s, {self.clients} clients, {self.workload}"
             f"{', two versions' if self.versions else ''}"
             f"{', leader priorities' if self.priorities else ''}"
+            f"{', a small node' if self.has_small_node else ''}"
             f"{', tiny budget' if self.tiny_budget else ''}"
         )
 
@@ -373,6 +376,13 @@ PROFILES: Mapping[str, Profile] = {
         gap_us=(3 * SECOND, 4 * SECOND),
         laws=("a healthy leader stays", "a leader is there"),
     ),
+    "absences": Profile(
+        link_quality=TCP,
+        faults={"absence": 1},
+        stop_share=0.0,
+        gap_us=(SECOND, 2 * SECOND),
+        laws=("wall time is not ahead",),
+    ),
     "planned": Profile(
         link_quality=QUIET,
         faults={"hand_over": 1},
@@ -481,6 +491,7 @@ def make_plan(
         principals=rng.random() < 0.3,
         # The laws expect that only faults change the leader.
         priorities=rng.random() < 0.25 and not fixed.laws,
+        has_small_node=rng.random() < 0.5,
     )
 
 

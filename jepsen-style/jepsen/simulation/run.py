@@ -20,7 +20,7 @@ from coterie.machine.invariants import summary
 from coterie.machine.kernel.entry import Origin
 from coterie.machine.kernel.events import EventLog
 from coterie.machine.machine import Machine
-from coterie.node.capacity import LOG_DIVISOR
+from coterie.node.capacity import LOG_DIVISOR, MEMORY_MIN
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission
@@ -123,7 +123,8 @@ class GuardedReplica:
 def _settings(host: Host) -> NodeSettings:
     """Return settings with small segments and chunks, for frequent rotations and transfers."""
     plan = host.world.plan
-    entries, memory_max = plan.snapshot_entries, 1 << 30
+    is_small = plan.has_small_node and host.name == host.world.names[plan.nodes - 1]
+    entries, memory_max = plan.snapshot_entries, MEMORY_MIN if is_small else 1 << 30
     rng = random.Random(f"{plan.seed}/priority {host.name} {host.boot}")
     return NodeSettings(
         node=host.name,

@@ -776,6 +776,8 @@ class World:
         self.now_us = 0
         self.steps = 0
         self.is_calm = False  # the phase with faults is over
+        self.latest_wall_ms = 0  # of all committed entries
+        self.has_absence = False  # see the fault `absence`
         self.disks_at_risk = 0  # nodes with flipped bits
         self.cluster_id = ""  # of the first cluster
         self.committed: list[Members] = []  # its members, in order
@@ -947,8 +949,13 @@ class World:
         if command[:1] == MEMBERS:
             self.committed.append(decode_members(command[1:]))
         machine = self.timeline.machine
-        level = machine.level
+        level, quota = machine.level, machine.core.accounts.quota
         self.timeline.commit(index, term, command)
+        self.latest_wall_ms = max(self.latest_wall_ms, machine.core.wall_ms)
+        # No node gets more memory, so only a change of the members may raise the quota.
+        if 0 < quota < machine.core.accounts.quota and not self.plan.spares:
+            detail = f"entry {index} raises the quota from {quota} to {machine.core.accounts.quota}"
+            self.complain("the smallest memory counts", detail)
         if level < levels.LEVEL and machine.tokens.last and not self.plan.versions:
             detail = f"entry {index} serves a client at level {level}"
             self.complain("a new cluster has the newest level", detail)

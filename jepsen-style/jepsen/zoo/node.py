@@ -15,7 +15,8 @@ from coterie.gateway.events import matching, watchers
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
 from coterie.node import recovery, requests
-from coterie.node.clock import LeaderClock
+from coterie.node.capacity import Capacity
+from coterie.node.clock import LeaderClock, WallClock
 from coterie.node.health import Health
 from coterie.node.node import Node
 from coterie.node.peers import ClusterStatus
@@ -69,6 +70,21 @@ def _clock_runs_ahead() -> Off:
         return read(self, now + (now - self._base_at) / 2)
 
     return replaced(LeaderClock, now_ms=hasty)
+
+
+def _own_wall_clock_in_doubt() -> Off:
+    """While a voter is absent, the leader's own wall clock decides."""
+    choice = "clocks[-majority:majority] if len(clocks) >= majority else []"
+    return edited(
+        WallClock,
+        "_agree",
+        (choice, f"({choice}) if self._other_voters <= self._seen.keys() else [ours]"),
+    )
+
+
+def _absent_limit_forgotten() -> Off:
+    """Only the voters that have reported recently limit the quota."""
+    return edited(Capacity, "update", ("if quotas[node])", "if node in reports)"))
 
 
 def _always_ready() -> Off:
@@ -212,6 +228,20 @@ PLANTS: Final = (
         _clock_runs_ahead,
         Simulated(frozenset({"cluster time is not ahead"})),
         Real(frozenset({"K6 sessions"}), "sessions", "none", 8.0),
+    ),
+    Plant(
+        "plant-absent-clock",
+        "the leader's own wall clock decides while a voter is absent",
+        "node",
+        _own_wall_clock_in_doubt,
+        Simulated(frozenset({"wall time is not ahead"}), "absences"),
+    ),
+    Plant(
+        "plant-absent-memory",
+        "the quota rises while the smallest voter is absent",
+        "node",
+        _absent_limit_forgotten,
+        Simulated(frozenset({"the smallest memory counts"}), "absences"),
     ),
     Plant(
         "plant-definite",

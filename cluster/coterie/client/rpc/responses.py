@@ -1221,7 +1221,8 @@ class Storage(Result, frozen=True, kw_only=True):
 
     `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its
     log, and tries again. `missing_file` is null unless a file of the data folder was deleted or replaced while
-    the node runs: it still serves, but cannot restart.
+    the node runs: it still serves, but cannot restart. `temporary_bytes` are in use only until the snapshot in
+    progress has replaced the previous one.
     """
 
     disk_bytes: int
@@ -1231,6 +1232,7 @@ class Storage(Result, frozen=True, kw_only=True):
     snapshot_at_ms: int | None = None
     snapshot_error: str | None = None
     missing_file: str | None = None
+    temporary_bytes: int = 0
 
 
 class LimitReached(Result, frozen=True, kw_only=True):
