@@ -38,6 +38,7 @@ import contextlib
 import ctypes
 import json
 import os
+import re
 import select
 import signal
 import socket
@@ -345,7 +346,11 @@ class StderrCopier:
                     stdin=self._pipe,
                     stdout=subprocess.DEVNULL,
                 )
-        return self._tail.decode(errors="replace")
+        tail = self._tail
+        if len(tail) == TAIL_BYTES:
+            # The tail may begin in the middle of a credential, which the parent could not recognize and mask.
+            tail = re.sub(rb"^[\w.+/=-]+", b"", tail)
+        return tail.decode(errors="replace")
 
     def _read(self) -> bytes:
         try:

@@ -6,13 +6,15 @@ import asyncio
 import json
 import os
 import subprocess
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from coterie.cli.run.credentials import credentials_in, masked
 from tests.cli.machine import Shell
 from tests.cli.run.test_work import run, work_once
-from tests.cli.running import coterie, line_of
+from tests.cli.running import clean_environ, coterie, finish, line_of
 from tests.host.systems import needs_linux
 from tests.polling import until
 
@@ -74,6 +76,77 @@ def test_an_option_keeps_secrets_out_of_the_cluster(shell: Shell, kind: str) -> 
     _, _, err = run(*work_once(shell, kind, f"{DISK_FULL}; exit 3", "--no-store-stderr"))
     assert err.startswith(PRINTED)
     assert "pg_dump" not in str(shown(shell, kind))
+
+
+ACCESS_TOKEN = f"ct_0a748483_{'5e' * 32}"
+JWT = "eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhbm4ifQ.c2lnbmF0dXJl-_"
+# A cluster accepts any secret whose digest it has.
+UNUSUAL = "ct_ann_chosen-by-ann"
+
+
+def stored_after(
+    shell: Shell, script: str, *, kind: str = "jobs", options: tuple[str, ...] = (), **environ: str
+) -> str:
+    """Run a script that fails, and return all that the cluster has stored."""
+    words = (*options, *work_once(shell, kind, f"{script}; exit 3"))
+    asyncio.run(finish(*words, environ=clean_environ(**environ)))
+    return json.dumps(shown(shell, kind))
+
+
+@pytest.mark.parametrize("kind", ["jobs", "tasks"])
+@pytest.mark.parametrize("token", [ACCESS_TOKEN, JWT, UNUSUAL], ids=["token", "JWT", "unusual"])
+def test_the_token_of_the_worker_is_masked(shell: Shell, kind: str, token: str) -> None:
+    script = "set -x; : Bearer $COTERIE_ACCESS_TOKEN"
+    stored = stored_after(shell, script, kind=kind, COTERIE_ACCESS_TOKEN=token)
+    assert ("Bearer ***" in stored, token[-8:] in stored) == (True, False)
+
+
+def test_all_tokens_of_a_rotated_file_are_masked(shell: Shell) -> None:
+    (file := shell.folder / "token").write_text(f"{UNUSUAL}\n")
+    rotations = (
+        f"cat {file} >&2; echo {each} > {file}" for each in (ACCESS_TOKEN, JWT, "ct_ann_the-last")
+    )
+    script = f"{'; '.join(rotations)}; cat {file} >&2"
+    stored = stored_after(shell, script, options=("--token-file", str(file)))
+    assert json.loads(stored)["traceback"] == "***\n" * 4
+
+
+def test_the_secret_of_a_node_and_its_root_token_are_masked(shell: Shell) -> None:
+    """In the container of a node, commands derive their token from the secret."""
+    environ = {"COTERIE_DATA": "data", "COTERIE_SECRET": f"{'new' * 11}, {'old' * 11}"}
+    script = "echo $COTERIE_ACCESS_TOKEN $COTERIE_SECRET >&2"
+    assert f'{FAILED}: *** ***, ***"' in stored_after(shell, script, **environ)  # type: ignore[arg-type]
+
+
+@pytest.mark.parametrize("variable", ["COTERIE_CERT_KEY", "COTERIE_CERT"])
+def test_the_key_of_a_certificate_is_masked(tmp_path: Path, variable: str) -> None:
+    key = "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMG+yqGSM49/gEGCCqG\n-----END PRIVATE KEY-----\n"
+    (tmp_path / "key").write_text(key)
+    credentials = credentials_in({variable: str(tmp_path / "key")})
+    assert masked(f"+ KEY={key!r}", credentials) == r"+ KEY='***\n***\n***\n'"
+
+
+def test_other_text_is_not_masked(tmp_path: Path) -> None:
+    environ = {"COTERIE_ACCESS_TOKEN": "", "COTERIE_ACCESS_TOKEN_FILE": str(tmp_path / "missing")}
+    text = f"cannot read ct_scan_of_the_left_knee.png, artifact_linux_{'5e' * 20}"
+    assert masked(text, credentials_in(environ)) == text
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        # The last line, the traceback, and the output that the guard keeps each end within the token.
+        "printf '%170s%s' . $T | tr ' ' .",
+        "printf '%s\\n%3970s' $T .",
+        "printf '%s\\n%8160s\\rend' $T .",
+        "printf 'ct_0a748483_\\033[31m%s' ${T##*_}",
+    ],
+    ids=["message", "traceback", "tail", "colour"],
+)
+def test_no_part_of_a_token_is_stored(shell: Shell, script: str) -> None:
+    script = f"T=$COTERIE_ACCESS_TOKEN; {script} >&2"
+    stored = stored_after(shell, script, COTERIE_ACCESS_TOKEN=ACCESS_TOKEN)
+    assert (FAILED in stored, "5e5e5e5e" in stored) == (True, False)
 
 
 async def test_any_bytes_are_passed_on_unchanged_and_stored_as_plain_text(shell: Shell) -> None:

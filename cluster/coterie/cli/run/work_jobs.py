@@ -21,6 +21,7 @@ import click
 
 from coterie.api.limits import TRACEBACK_LENGTH_MAX
 from coterie.cli.primitives.jobs import TUBES
+from coterie.cli.run.credentials import credentials_in, masked
 from coterie.cli.support import exits
 from coterie.cli.support.completion import completer
 from coterie.cli.support.options import (
@@ -62,7 +63,8 @@ _ANSI_SEQUENCE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
 
 COMMAND_HELP = """
 The command's standard error is passed on through a pipe. After a failure, the cluster stores its end
-with the error. With --no-store-stderr, the command writes to the worker's standard error directly.
+with the error, without the worker's own credentials. With --no-store-stderr, the command writes to the
+worker's standard error directly.
 
 On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue for --grace. Then, or
 on a second signal, they are stopped, and only then do other workers get their work. A command gets
@@ -326,6 +328,7 @@ class CommandRunner:
         from coterie.launcher import processes
 
         kill_at_ms: int | None = None
+        first_credentials = credentials_in(self._environ)
 
         def deadlines() -> processes.Deadlines:
             lost_at_ms = held.lease.lost_at_ms if held.is_exclusive else 0
@@ -334,7 +337,8 @@ class CommandRunner:
             return 0, min(kill_at_ms, lost_at_ms)
 
         def failure(message: str) -> CommandFailed:
-            return _failure(message, guarded.stderr, has_traceback=held.kind == "job")
+            credentials = first_credentials | credentials_in(self._environ)
+            return _failure(message, guarded.stderr, credentials, has_traceback=held.kind == "job")
 
         if self._left is not None:
             self._left -= 1
@@ -391,18 +395,23 @@ class CommandRunner:
             logging.getLogger("coterie").error("%s was given up: %s", held, error)
 
 
-def _failure(message: str, stderr: str, *, has_traceback: bool) -> CommandFailed:
+def _failure(
+    message: str, stderr: str, credentials: set[str], *, has_traceback: bool
+) -> CommandFailed:
     """Return the error of a command, with the end of its standard error as plain text.
 
     Args:
+        credentials: they are masked.
         has_traceback: the cluster stores a traceback, as for a job. Otherwise, all output is in the message.
     """
     from coterie.client.rpc.payloads import CommandFailed
 
+    # A credential that has a colour in it, or is cut, would not be found. So remove colours, then mask, and then cut.
+    text = masked(_ANSI_SEQUENCE.sub("", stderr), credentials)
     # A progress bar overwrites its line after each carriage return.
     lines = [
         cell(line.rstrip().rpartition("\r")[2].expandtabs(), sys.maxsize)
-        for line in _ANSI_SEQUENCE.sub("", stderr).strip().split("\n")
+        for line in text.strip().split("\n")
     ]
     detail, output = cell(lines[-1].strip(), LAST_LINE_LENGTH_MAX), "\n".join(lines)
     if output == detail:
