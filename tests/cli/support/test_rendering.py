@@ -20,5 +20,6 @@ def test_points_in_time_are_not_durations() -> None:
 
 
 def test_json_may_look_like_bytes() -> None:
-    for value in (7, None, "a b", "ü"):
-        assert rendering.cell_of("body.file", {"base64": value}) == f"base64:{value}"
+    for value, text in (7, "7"), (None, "null"), ("a b", "a b"), ("aGk=", "aGk="):
+        item = {"body": {"file": {"base64": value}}, "meta": {"base64": value}}
+        assert rendering.detail(item, "lines") == f"body.file.base64\t{text}\nmeta.base64\t{text}"

@@ -160,3 +160,10 @@ def payload_of(data: bytes | None, is_text: bool | None) -> str | Octets | msgsp
 def is_printable_name(text: str) -> bool:
     """Return whether a text is printable, and has the length of a name."""
     return text.isprintable() and 0 < len(text.encode()) <= limits.NAME_BYTES_MAX
+
+
+def printable(text: str) -> str:
+    """Return a text as one line, with escapes as in Python instead of its control characters."""
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)

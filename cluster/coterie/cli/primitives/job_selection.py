@@ -18,7 +18,7 @@ from coterie.api.schema.operations import PAGE_MAX
 from coterie.cli.support import exact_json, exits, rendering
 from coterie.cli.support.options import echo_err, exit_with
 from coterie.cli.support.progress import progress_bar
-from coterie.cli.support.rendering import readable
+from coterie.cli.support.rendering import user_text
 from coterie.cli.support.session_names import name_or_id
 from coterie.cli.support.verbs import LIMIT, CliParameter, FieldValues, Verb, option
 from coterie.client.rpc import operations
@@ -101,7 +101,11 @@ def _with_workers(response: FieldValues) -> list[FieldValues]:
     """Return the jobs; a worker without a name is shown by its session, and a body as text, also for grep."""
     return [
         job
-        | {"worker": job.get("worker") or name_or_id(job, "session"), "body": readable(job["body"])}
+        | {
+            "worker": job.get("worker") or name_or_id(job, "session"),
+            "body": user_text("body", job["body"]),
+            "arguments": _arguments(job),
+        }
         for job in response["jobs"]
     ]
 
@@ -120,20 +124,20 @@ def _row(job: FieldValues) -> FieldValues:
     if job["cancel_requested"]:
         state += ", cancel requested"
     text = error and _error_text(error["type"], error["message"])
-    return job | {"state": state, "arguments": _arguments(job), "error": text}
+    return job | {"state": state, "error": text}
 
 
 def _error_text(kind: str, message: str) -> str | None:
     return f"{kind}: {message}" if message else kind or None
 
 
-def _arguments(job: FieldValues) -> object:
+def _arguments(job: FieldValues) -> str | None:
     """Return the body of a job; for a task of Django, only the arguments of its call."""
     match job["body"]:
         case {"task": task, "args": list(args), "kwargs": dict(kwargs)} if task == job["name"]:
             named = (f"{name}={exact_json.dumps(value)}" for name, value in kwargs.items())
             return ", ".join([*map(exact_json.dumps, args), *named]) or None
-    return job["body"]
+    return user_text("body", job["body"])
 
 
 def _next_steps(_: BlockingClient, values: FieldValues, response: FieldValues) -> str:

@@ -111,7 +111,7 @@ def _event_of(item: WatchItem) -> Mapping[str, Any]:
 
 def _line(event: Mapping[str, Any], form: str) -> str:
     if form == "json":
-        return json.dumps(event, ensure_ascii=False)
+        return rendering.without_controls(json.dumps(event, ensure_ascii=False))
     if form == "yaml":
         return f"---\n{rendering.dump(event, 'yaml')}"
     if form == "name":

@@ -1,4 +1,8 @@
-"""Render responses as text: tables for terminals, tab-separated lines for pipes, JSON and YAML."""
+"""Render responses as text: tables for terminals, tab-separated lines for pipes, JSON and YAML.
+
+The names of our own fields say how to show them: `age_ms` is a duration. The values of `USER_FIELDS` can have any
+names and any shape. So `_flat` never looks into them, and `user_text` turns them into text before they become a cell.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +22,15 @@ import click
 
 from coterie.api.limits import ERROR_MESSAGE_LENGTH_MAX
 from coterie.api.schema.durations import roughly
+from coterie.api.schema.fields import printable
 from coterie.cli.support import exact_json
 
 FORMATS = ("table", "json", "yaml", "name")
 TIMESTAMP_FIELDS = re.compile(r"((\w+_)?at|expires|next_run|since|start)_ms")
 """Fields that are milliseconds since 1970; all others that end in `_ms` are durations."""
-PAYLOAD_FIELDS = frozenset(["body", "data", "meta"])
+PAYLOAD_FIELDS = frozenset(["body", "data", "result"])
+"""Fields with text, JSON, or bytes as `{"base64": "…"}`."""
+USER_FIELDS = PAYLOAD_FIELDS | {"labels", "meta"}
 CELL_WIDTH_MAX = 60
 FIELD_WIDTH_MAX = ERROR_MESSAGE_LENGTH_MAX
 WORD_WIDTH_MAX = 36
@@ -43,7 +50,12 @@ def dump(value: object, output: str) -> str:
         from coterie.cli.support import yaml
 
         return yaml.emit(value)
-    return exact_json.dumps(value, indent=2)
+    return without_controls(exact_json.dumps(value, indent=2))
+
+
+def without_controls(json: str) -> str:
+    """Escape the control characters that JSON allows in a string. A terminal would obey some of them."""
+    return re.sub("[\x7f-\x9f]", lambda found: f"\\u{ord(found[0]):04x}", json)
 
 
 def echo(output: str | None, value: object, *, name: object, text: str) -> None:
@@ -122,7 +134,7 @@ def rows(items: Iterable[Mapping[str, Any]], columns: Sequence[str], output: str
         output: `table` or `lines`; lines are neither shortened nor converted.
     """
     if output == "lines":
-        cells = [[cell(field_of(item, name), sys.maxsize) for name in columns] for item in items]
+        cells = [[_exact_cell(name, field_of(item, name)) for name in columns] for item in items]
         return "\n".join("\t".join(line) for line in cells)
     cells = [[cell_of(name, field_of(item, name)) for name in columns] for item in items]
     return table(map(heading_of, columns), cells)
@@ -133,20 +145,14 @@ def detail(item: Mapping[str, Any], output: str) -> str:
     item = dict(item)
     text = item.pop("traceback", None) or ""
     traceback = [cell(line.expandtabs(4), sys.maxsize) for line in text.splitlines()]
-    lists = {key: value for key, value in item.items() if _is_list_of_objects(value)}
-    fields = list(_flat({key: value for key, value in item.items() if key not in lists}))
+    lists = {key: value for key, value in item.items() if _is_list_of_objects(key, value)}
+    fields = list(_texts({key: value for key, value in item.items() if key not in lists}, output))
     if output == "lines":
-        lines = [f"{key}\t{cell(value, sys.maxsize)}" for key, value in fields]
+        lines = list(map("\t".join, fields))
         for key, objects in lists.items():
-            for each in objects:
-                members = (f"{name}={cell(value, sys.maxsize)}" for name, value in _flat(each))
-                lines.append("\t".join((key, *members)))
+            lines += ("\t".join((key, *map("=".join, _texts(each, output)))) for each in objects)
         return "\n".join(lines + [f"traceback\t{line}" for line in traceback])
-    parts = [
-        _fields(
-            [(_without_unit(key), cell_of(key, value, FIELD_WIDTH_MAX)) for key, value in fields]
-        )
-    ]
+    parts = [_fields(fields)]
     for key, objects in lists.items():
         flat = [field for each in objects for field in _flat(each)]
         used = {name for name, value in flat if value not in (None, [], {})}
@@ -173,20 +179,35 @@ def heading_of(column: str) -> str:
 
 def cell_of(column: str, value: object, width: int = CELL_WIDTH_MAX) -> str:
     """Return a field as text for people: `29m` instead of milliseconds, and UTF-8 instead of base64."""
+    if _is_of_user(column):
+        return cell(user_text(column, value), width)
     if isinstance(value, int) and _without_unit(column) != column:
         if TIMESTAMP_FIELDS.fullmatch(column.rpartition(".")[2]):
             return f"{datetime.fromtimestamp(value // 1_000, UTC):%Y-%m-%d %H:%M:%SZ}"
         return roughly(value)
-    return cell(readable(value), width)
+    return cell(value, width)
 
 
-def readable(value: object) -> object:
-    """Return a payload as text if it is bytes in UTF-8, and otherwise unchanged."""
-    if isinstance(value, Mapping) and value.keys() == {"base64"}:
-        # Within a user's JSON, this member can have any value.
-        with suppress(ValueError, TypeError):
-            return base64.b64decode(value["base64"], validate=True).decode()
-    return value
+def _exact_cell(column: str, value: object) -> str:
+    """Return a field as text for programs."""
+    if _is_of_user(column):
+        value = user_text(column, value, decodes=False)
+    return cell(value, sys.maxsize)
+
+
+def user_text(field: str, value: Any, *, decodes: bool = True) -> str | None:
+    """Return the value of one of the `USER_FIELDS` as its text, as `base64:…`, or as JSON; None if it is absent.
+
+    Args:
+        decodes: return bytes as text if they are UTF-8.
+    """
+    if _is_bytes(field, value):
+        if decodes:
+            with suppress(UnicodeDecodeError):
+                return base64.b64decode(value["base64"]).decode()
+        return f"base64:{value['base64']}"
+    is_absent = value is None or (value == {} and not _is_payload(field))
+    return None if is_absent else _text_or_json(value)
 
 
 def cell(value: object, width: int = CELL_WIDTH_MAX) -> str:
@@ -195,34 +216,64 @@ def cell(value: object, width: int = CELL_WIDTH_MAX) -> str:
         return "-"
     if isinstance(value, bool):
         return "yes" if value else "no"
-    if isinstance(value, Mapping) and value.keys() == {"base64"}:
-        text = f"base64:{value['base64']}"
-    elif isinstance(value, list) and all(isinstance(each, str | int) for each in value):
-        text = ",".join(map(str, value))
-    elif isinstance(value, str):
-        text = value
-    else:
-        text = exact_json.dumps(value)
-    if not text.isprintable():
-        text = "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
+    if isinstance(value, list) and all(isinstance(each, str | int) for each in value):
+        value = ",".join(map(str, value))
+    text = printable(_text_or_json(value))
     return text if len(text) <= width else f"{text[: width - 1]}…"
 
 
+def _text_or_json(value: object) -> str:
+    return value if isinstance(value, str) else exact_json.dumps(value)
+
+
 def _without_unit(name: str) -> str:
-    """Return a field's name without its unit, unless the field is part of a user's payload."""
-    if name.removeprefix("job.").partition(".")[0] in PAYLOAD_FIELDS:
-        return name
     return name.removesuffix("_ago").removesuffix("_ms")
 
 
+def _texts(item: Mapping[str, Any], output: str) -> Iterable[tuple[str, str]]:
+    """Yield the name and the text of each field. Each member of a user's object gets its own line."""
+    for name, value in _flat(item):
+        if isinstance(value, Mapping) and value and not _is_bytes(name, value):
+            width = sys.maxsize if output == "lines" else FIELD_WIDTH_MAX
+            yield from ((printable(key), cell(text, width)) for key, text in _members(name, value))
+        elif output == "lines":
+            yield name, _exact_cell(name, value)
+        else:
+            yield _without_unit(name), cell_of(name, value, FIELD_WIDTH_MAX)
+
+
 def _flat(item: Mapping[str, Any], prefix: str = "") -> Iterable[tuple[str, object]]:
-    """Yield the fields of nested objects with dotted names."""
+    """Yield the fields of our own nested objects with dotted names."""
     for key, value in item.items():
-        if isinstance(value, Mapping) and value and value.keys() != {"base64"}:
+        if isinstance(value, Mapping) and value and not _is_of_user(key):
             yield from _flat(value, f"{prefix}{key}.")
         else:
             yield f"{prefix}{key}", value
 
 
-def _is_list_of_objects(value: object) -> bool:
+def _members(name: str, value: object) -> Iterable[tuple[str, str]]:
+    """Yield the members of a user's nested objects with dotted names, as text."""
+    if isinstance(value, Mapping) and value:
+        for key, each in value.items():
+            yield from _members(f"{name}.{key}", each)
+    else:
+        yield name, _text_or_json(value)
+
+
+def _is_of_user(field: str) -> bool:
+    return field.rpartition(".")[2] in USER_FIELDS
+
+
+def _is_payload(field: str) -> bool:
+    return field.rpartition(".")[2] in PAYLOAD_FIELDS
+
+
+def _is_bytes(field: str, value: object) -> bool:
+    return _is_payload(field) and isinstance(value, Mapping) and value.keys() == {"base64"}
+
+
+def _is_list_of_objects(field: str, value: object) -> bool:
+    """Return whether a field is a list of our own objects."""
+    if _is_of_user(field):
+        return False
     return isinstance(value, list) and bool(value) and isinstance(value[0], Mapping)

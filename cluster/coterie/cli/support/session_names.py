@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from coterie.cli.support.rendering import PAYLOAD_FIELDS, cell
+from coterie.cli.support.rendering import USER_FIELDS, cell
 from coterie.client.rpc import operations
 from coterie.errors import CoterieError
 
@@ -41,7 +41,7 @@ def _places(value: object) -> Iterator[tuple[dict[str, Any], str]]:
         for field, each in value.items():
             if field in _FIELDS and isinstance(each, str):
                 yield value, field
-            elif field not in PAYLOAD_FIELDS:
+            elif field not in USER_FIELDS:
                 yield from _places(each)
 
 
