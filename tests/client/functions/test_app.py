@@ -28,6 +28,7 @@ from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.retry import Policy
 from coterie.client.sync.mixins import inner_of
+from coterie.client.workers.worker import log_each_job
 from coterie.errors import Definite, DuplicateKey, Forbidden, Timeout
 from coterie.testing import ProcessCluster, VirtualCluster, allow_endpoints
 from tests.docs.pages import ROOT
@@ -489,6 +490,35 @@ def test_a_job_of_another_version_waits_and_is_reported(
     job = tube.job(put.job)
     assert (job.state, job.failures) == ("failed", 1)
     assert text in job.last_error.message
+
+
+FORGED = "\x1b[2J\njob 7 of shop (ship) is done"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [{FORGED: "x"}, {"refund": {"amount": "1", FORGED: 1}}, {"note": FORGED}],
+    ids=["argument", "field", "error"],
+)
+def test_a_body_forges_no_line_in_the_log(
+    coterie: VirtualCluster, caplog: pytest.LogCaptureFixture, body: Any
+) -> None:
+    app = App("shop")
+
+    @app.job
+    def ship(refund: Refund | None = None, note: str = "", **counts: int) -> None:
+        app.current_job().fail(error=ValueError(note))
+
+    job = coterie.client().tube("shop").put(body, name="ship", max_failures=1).job
+    if "note" not in body:
+        delays_s_of(coterie, app, job)
+    worker = app.worker(burst=True)
+    log_each_job(inner_of(worker))
+    worker.run()
+    messages = [each.getMessage() for each in caplog.records]
+    assert any("\\x1b[2J\\njob 7" in each for each in messages)
+    assert all(map(str.isprintable, messages))
+    assert FORGED not in caplog.text
 
 
 def test_a_retry_lets_a_job_wait_for_the_whole_deployment_again(coterie: VirtualCluster) -> None:

@@ -26,6 +26,7 @@ import msgspec
 from msgspec import inspect as types
 
 from coterie.api.schema.converting import prepare
+from coterie.api.schema.fields import printable
 
 _MEMBERS = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _SCALARS = frozenset({str, int, float, bool, type(None)})
@@ -127,7 +128,8 @@ class Arguments:
         return name if name in self._decoders else self._others
 
     def _invalid(self, name: str, problem: object) -> TypeError:
-        return TypeError(f'{self._name}: invalid argument "{name}": {problem}')
+        # In a worker, both can contain keys of the body, and the traceback in the log has this message.
+        return TypeError(printable(f'{self._name}: invalid argument "{name}": {problem}'))
 
     @cached_property
     def _precise(self) -> dict[str, Precision]:

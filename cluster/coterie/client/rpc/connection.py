@@ -23,6 +23,7 @@ from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.environment import check_allowed, endpoints_and_tls, proxy_for, shuffled
 from coterie.client.rpc.events import EventStream, WatchItem
+from coterie.client.rpc.log_lines import escape_arguments
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import SLOT, ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
@@ -62,6 +63,7 @@ TOKEN_PAUSE_MS = 500
 CLOSE_TIMEOUT_MS = 3_000
 
 LOG = logging.getLogger("coterie")
+LOG.addFilter(escape_arguments)
 
 T = TypeVar("T")
 

@@ -311,8 +311,11 @@ class _Child:
             self._send(Work(reservation=reservation, body=body, status=_status_of(job)))
             await self._until(lambda: self._has_finished or self._ending is not None)
             if self._has_started and not self._has_finished and self._was_stopped_by_guard:
-                text = "%s did not end after its interruption, so its process was killed%s"
-                LOG.warning(text, job, self._stacks and f". It was here:\n{self._stacks.rstrip()}")
+                text = "%s did not end after its interruption, so its process was killed"
+                if self._stacks:
+                    # As an argument, the stacks would become one line.
+                    text += f". It was here:\n{self._stacks.rstrip()}".replace("%", "%%")
+                LOG.warning(text, job)
             elif self._outcome is not None and self._outcome.is_provisional:
                 LOG.error("%s has ended, but then its process %s", job, self._ending)
             if self._outcome is not None and self._outcome.is_complete and not self._deferred_end:
