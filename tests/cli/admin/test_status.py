@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
-from coterie.cli.admin import status
+from coterie.cli.admin import doctor, status
 from coterie.cli.admin.status import DEGRADED, HEALTHY, UNAVAILABLE, best_of
 from coterie.client.rpc.responses import ClusterView
 from coterie.machine.machine import Machine
@@ -375,6 +375,42 @@ class TestCommand:
             server.gate = gate
             code, _, err = await finish(*given)
             assert (code, "node_not_found" in err) == (3, True)
+
+
+@pytest.mark.parametrize("command", ["status", "doctor"])
+@pytest.mark.parametrize(
+    ("case", "code"),
+    [
+        ("one node", 0),
+        ("member", 1),
+        ("member with another address", 1),
+        ("option", 1),
+        ("variable", 1),
+    ],
+)
+async def test_a_silent_default_endpoint_counts_only_if_it_is_a_member(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, command: str, case: str, code: int
+) -> None:
+    async with ProxiedNode() as server:
+        silent = "127.0.0.1:1"
+        # Tests cannot have the real default ports.
+        defaults = f"{server.endpoint},{silent}"
+        [option] = (each for each in status.command.params if each.name == "endpoints")
+        monkeypatch.setattr(option, "default", defaults)
+        monkeypatch.setattr(doctor, "DEFAULT_ENDPOINTS", defaults)
+        nodes = [node("n1", state="leader", http=f"http://{server.endpoint}")]
+        if case == "member":
+            nodes.append(node("n2", http=f"http://{silent}"))
+        elif case == "member with another address":
+            nodes.append(node("n2", http="", state="unreachable", connected=False))
+        server.cluster = view(
+            nodes=nodes, voters=[each["id"] for each in nodes], failures_tolerated=0
+        )
+        shell = Shell(defaults if case == "variable" else "", tmp_path)
+        options = ("--endpoints", defaults) if case == "option" else ()
+        ran = await asyncio.to_thread(shell.run, command, *LONG_TIMEOUT, *options)
+    assert ran.code == code, ran.out
+    assert (silent in ran.out) == (case in {"member", "option", "variable"})
 
 
 def test_warnings_come_from_the_leader_or_else_from_a_follower(tmp_path: Path) -> None:

@@ -131,13 +131,20 @@ async def examine(
     """
     from coterie.cli.admin import checks
     from coterie.cli.admin.peer_probe import probe
-    from coterie.cli.admin.status import request_states, request_warnings, wait_for_dns
+    from coterie.cli.admin.status import (
+        failures_of_members,
+        request_states,
+        request_warnings,
+        wait_for_dns,
+    )
     from coterie.host.clock import wall_ms
 
     own: tuple[str, ...] = () if config is None else (_own_url(config),)
     first = endpoints or own or parse_endpoints(DEFAULT_ENDPOINTS, is_secure=False)
     wait_for_dns((*first, *own))
     states, failures = request_states((*first, *own), timeout_ms)
+    if not endpoints and not own:
+        failures = failures_of_members(states, failures)
     if not endpoints:
         # Other nodes may have a different view.
         urls = [url for url in _node_urls(states.values()) if url not in states | failures]

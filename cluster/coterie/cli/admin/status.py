@@ -89,9 +89,12 @@ class Problem(NamedTuple):
 def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: str) -> None:
     """Show the state of the cluster: its leader, the progress of each node, and problems."""
     wait_for_dns(endpoints)
+    source = click.get_current_context().get_parameter_source("endpoints")
     end_s = time.monotonic() + wait_ms / 1000
     while True:
         states, failures = request_states(endpoints, timeout_ms)
+        if source is click.core.ParameterSource.DEFAULT:
+            failures = failures_of_members(states, failures)
         best = best_of(list(states.values()))
         verdict, problems = judge(best, failures)
         reasons = [problem.reason for problem in problems]
@@ -330,6 +333,17 @@ def request_states(
         hint = exits.address_hint(result)
         failures[url] = why if hint is None else f"{why}; {hint}"
     return states, failures
+
+
+def failures_of_members(
+    states: Mapping[str, ClusterView], failures: dict[str, str]
+) -> dict[str, str]:
+    """Return the errors of those endpoints that belong to members; all errors if no node has responded.
+
+    Use this for the default endpoints. They are a guess: this machine may have one node instead of three.
+    """
+    members = {node.http for state in states.values() for node in state.nodes}
+    return {url: why for url, why in failures.items() if url in members or not states}
 
 
 def check_one_cluster(endpoints: Sequence[str]) -> None:
