@@ -13,7 +13,7 @@ import pytest
 from coterie import AsyncClient, LockLost
 from coterie.client.rpc import operations
 from coterie.gateway.credentials.principals import Principals, root_token
-from tests.cli.machine import serving
+from tests.cli.machine import Shell, serving
 from tests.cli.running import clean_environ, coterie, finish, line_of, rest_of
 
 pytestmark = pytest.mark.usefixtures("forked")
@@ -173,7 +173,7 @@ async def test_a_revocation_ends_the_provider_and_its_command(lab: Lab) -> None:
         (("a", "fixed", "--", "false"), 77, "is permanent"),
         (("a", "=x"), 77, "ticket: expected"),
         (("a", "a"), 2, "only once"),
-        (("a", "--label", "os"), 2, "is not NAME=VALUE"),
+        (("a", "--label", "os"), 2, "expected NAME=VALUE"),
         (("a", "--label", "os=a", "--label", "os=b"), 2, '"os" has two values'),
     ],
 )
@@ -200,3 +200,19 @@ async def test_a_provider_waits_for_a_new_token_in_its_file(tmp_path: Path) -> N
             await asyncio.sleep(2.5)
             file.write_text(root_token(secret))
             await until_logged(provider, "offered again")
+
+
+@pytest.mark.parametrize(
+    "label", ["os!=ios", "os != ios", "os==ios", "ram>=8", "ram<=8", "os~=i.*"]
+)
+@pytest.mark.parametrize("command", ["claim lab --wait 0s", "resources claim lab", "provide lab a"])
+def test_a_label_is_not_a_comparison(shell: Shell, command: str, label: str) -> None:
+    rest = () if command.startswith("resources") else ("--", "true")
+    ran = shell.run(*command.split(), "--label", label, *rest)
+    assert (ran.code, f'invalid label "{label}"' in ran.err) == (2, True), ran.err
+
+
+def test_the_value_of_a_label_may_have_any_signs(shell: Shell) -> None:
+    label = ("--label", "dir=~/a!=b")
+    assert shell.run("resources", "issue", "lab", "a", "--permanent", *label).code == 0
+    assert "labels.dir=~/a!=b" in shell.run("resources", "show", "lab").out

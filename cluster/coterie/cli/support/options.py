@@ -82,8 +82,12 @@ class Label(click.ParamType):  # type: ignore[type-arg]
     ) -> tuple[str, str]:
         """Split at the first `=`."""
         name, _, text = value.partition("=")
-        if not name or not text:
-            self.fail(f'"{value}" is not NAME=VALUE, such as os=android', param, ctx)
+        # `os!=ios` would select the label "os!", and the claim would wait for a ticket that does not exist.
+        is_comparison = name.endswith(("!", "<", ">", "~")) or text.startswith("=")
+        if not name or not text or is_comparison:
+            note = ". Labels can only be compared for equality" if is_comparison else ""
+            message = f'invalid label "{value}"; expected NAME=VALUE, such as os=android{note}'
+            self.fail(message, param, ctx)
         return name, text
 
 
