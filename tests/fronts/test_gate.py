@@ -24,6 +24,7 @@ from coterie.fronts.gate import cookies, front, keeper
 from coterie.fronts.gate.front import GateFront
 from coterie.fronts.gate.page import WaitingPage
 from coterie.host.clock import monotonic, wall_ms
+from coterie.node.confirmations import CONFIRMATIONS_MAX
 from coterie.testing.local_node import LocalNode
 from tests.fronts.context import context_of
 from tests.gateway.auth.test_access import client, guarded
@@ -274,6 +275,24 @@ async def test_polls_and_replays_cause_one_write_and_one_admission(sale: Sale) -
     sale.node.advance(54_000)
     assert {(await third.twin().arrive()).status for _ in range(5)} == {"passed"}
     assert sale.writes() == [ConfirmPlace]
+
+
+@pytest.mark.parametrize("how", ["refuse_with", "fail_with"])
+async def test_places_are_confirmed_after_many_failed_confirmations(sale: Sale, how: str) -> None:
+    """A failed confirmation no longer counts as one in progress."""
+    await sale.set(rate={"limit": 1_000, "per": "1m"}, paused=True)
+    # The first visitor is admitted without a confirmation.
+    _, *visitors = [await sale.arrived("paused") for _ in range(CONFIRMATIONS_MAX + 2)]
+    await sale.set(paused=False)
+    sale.node.advance(30_000)
+    setattr(sale.node, how, Overloaded("busy"))
+    for visitor in visitors:
+        await visitor.ask()
+    setattr(sale.node, how, None)
+    sale.writes()
+    for visitor in visitors:
+        await visitor.ask()
+    assert sale.writes() == [ConfirmPlace] * len(visitors)
 
 
 async def test_activity_extends_the_stay_up_to_its_maximum(sale: Sale) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 from typing import Any
 
 import pytest
@@ -237,6 +238,20 @@ async def test_a_session_belongs_to_its_principal(make_api: MakeApi, is_temporar
         assert (await bob.call(call, body)).status == 403, call
     assert (await ann.call("POST /v1/sessions/keepalive", {"sessions": [session]})).status == 200
     assert (await root.call("POST /v1/locks/l/release", held)).status == 200
+
+
+async def test_a_keepalive_checks_the_owner_of_each_session(make_api: MakeApi) -> None:
+    _, root = await guarded(make_api)
+    ann, bob = await client(root, "ann", "use locks"), await client(root, "bob", "use locks")
+    own, also_own, other = [
+        Session.of((await each.call("POST /v1/sessions", {"ttl": "30s"})).body["session"])
+        for each in (ann, ann, bob)
+    ]
+    for sessions in itertools.permutations((own, also_own, other)):
+        assert (await ann.call("POST /v1/sessions/keepalive", {"sessions": sessions})).status == 403
+    assert (
+        await ann.call("POST /v1/sessions/keepalive", {"sessions": [own, also_own]})
+    ).status == 200
 
 
 async def test_idempotency_keys_belong_to_their_principal(make_api: MakeApi) -> None:

@@ -337,6 +337,32 @@ async def test_cancelled_commands_count_until_the_node_has_applied_them(
     assert await channel.session()
 
 
+@pytest.mark.parametrize("has_started", [False, True])
+async def test_a_channel_serves_after_very_many_cancelled_requests(
+    api: Api, has_started: bool
+) -> None:
+    """Together, they exceed its limits of operations, of queued bytes, and of cancelled commands."""
+    channel = await ChannelClient.open(api)
+    holder, waiter = await channel.session(), await channel.session()
+    assert (await channel.call(ACQUIRE, {"session": holder})).status == 200
+    ids = range(1, 101)
+    requests = [[id, ACQUIRE, {"session": waiter, "wait": "1h", "note": "x" * 200}] for id in ids]
+    for _ in range(30):
+        if has_started:
+            await channel.send(*requests)
+            await until(lambda: api.node.parked == len(ids))
+            await channel.send(*([id, "cancel"] for id in ids))
+        else:
+            await channel.send(*(item for each in requests for item in (each, [each[0], "cancel"])))
+        assert {(await channel.next(id))[0] for id in ids} == {499}
+        await until(lambda: not api.node.parked)
+    # It still reads ahead, so it finds this cancellation before it starts the request.
+    taken = len(api.node.taken)
+    await channel.send(requests[0], [1, "cancel"])
+    assert ((await channel.next(1))[0], len(api.node.taken)) == (499, taken)
+    assert await channel.session()
+
+
 @pytest.mark.parametrize(
     ("count", "size", "padding", "ahead_max"),
     [(500, 1, 0, 20), (16, 20_000, 0, 2), (16, 1, 8_000, 4)],
