@@ -64,18 +64,23 @@ def fail(drive: Drive, job: int, error_type: str) -> None:
     drive.one(FailJob(job, 0, error=Failure(error_type), force=True))
 
 
-@pytest.mark.parametrize("state", [READY, RETRYING, FAILED])
-def test_a_record_keeps_every_field(drive: Drive, state: int) -> None:
-    """If this fails for a new field of `Job`, add that field to `PackedJob`."""
-    store = store_of(drive)
+def job_with_values(store: JobStore) -> Job:
+    """Return a job that can be packed, with a different value in each field."""
     values = {name: 100 + at for at, name in enumerate(JobCounters.__struct_fields__)}
     error = LastError("KeyError", "ü", "w", 77)
     texts = {"last_error": error, "traceback": "line 1", "waits_for_run": True}
     history = JobCounters(**values | texts)  # type: ignore[arg-type]
-    job = Job(
+    return Job(
         7, store.tube("t", "ann"), b"\xff", False, "k", -3, 11, 12, 13, 14, 2**47, -16, "ann",
         history=history, at_ms=17, keep_ms=18, name="n", retry=Retry(max_failures=1, delay_ms=None, delay_max_ms=2),
     )  # fmt: skip
+
+
+@pytest.mark.parametrize("state", [READY, RETRYING, FAILED])
+def test_a_record_keeps_every_field(drive: Drive, state: int) -> None:
+    """If this fails for a new field of `Job`, add that field to `PackedJob`."""
+    store = store_of(drive)
+    job = job_with_values(store)
     marks: dict[int, Callable[[], None]] = {
         READY: job.mark_ready,
         RETRYING: lambda: job.mark_delayed(19, RETRYING),
@@ -89,6 +94,20 @@ def test_a_record_keeps_every_field(drive: Drive, state: int) -> None:
     store.jobs.pack(job)
     assert not store.jobs.objects
     assert asdict(store.jobs[7]) == asdict(job)
+
+
+def test_a_finished_job_keeps_every_field(drive: Drive) -> None:
+    """If this fails for a new field of `Job`, add that field to `FinishedJob`, and copy it in `keep`."""
+    store = store_of(drive)
+    job = replace(job_with_values(store), group="g")
+    store.finished.keep(job, "done")
+    # These describe a job that still waits or runs.
+    ended = {"shift_ms", "entry", "reservation", "at_ms", "retry", "schedule"}
+    expected = {name: value for name, value in asdict(job).items() if name not in ended}
+    defaults = asdict(Job(*[None] * 12))  # type: ignore[arg-type]
+    assert {name for name in expected if expected[name] == defaults[name]} == {"state"}
+    finished = asdict(store.finished.by_id[7])
+    assert {name: finished[name] for name in expected} == expected | {"tube": "t", "state": "done"}
 
 
 def test_the_largest_job_that_is_packed_fits_a_record(drive: Drive) -> None:
