@@ -26,7 +26,11 @@ ITERATION_S: Final = 0.005
 """The time in each loop iteration for the handshakes of a server, and again for its received records."""
 
 HANDSHAKES_IN_ORDER_MAX: Final = 1_000
-"""A longer queue takes seconds, and clients give up in it."""
+"""A longer queue takes seconds, and clients give up in it.
+
+With a lower limit, a flood from a client's own address keeps overtaking that client, until the node closes its connection
+at the limit of connections. With 32, `test_attack_with_tls` failed in this way in 4 of 10 runs.
+"""
 
 STEP_BYTES: Final = 4 * 1024
 OVERHEAD_BYTES_MAX: Final = 32 * 1024
