@@ -40,7 +40,6 @@ from coterie.gateway.operations.session_secrets import NewSecrets
 from coterie.gateway.operations.usage import Usage
 from coterie.gateway.server import NATIVE_ROUTES, GatewaySettings
 from coterie.gateway.trends import TrendStore
-from coterie.machine.machine import Machine
 from coterie.machine.primitives.rooms.keys import RoomKeys
 from coterie.net.signatures import JWT_HEADER
 from coterie.net.websocket import BadMessage, FrameReader, handshake
@@ -55,7 +54,7 @@ from tests.peers.test_handshake import NONCE_L, admission
 
 ROUTER = Router((route.method, route.path, route) for route in NATIVE_ROUTES)
 KEYS = RoomKeys(b"secret")
-MACHINE = Machine()
+NODE = LocalNode()
 NOW_MS = 1_800_000_000_000
 HANDSHAKE = handshake(PATH, b"A" * 22 + b"==", JSON, {"Host": "a"})
 KIB, MIB = 1 << 10, 1 << 20
@@ -81,7 +80,8 @@ def api(data: bytes) -> None:
         elif isinstance(route, Read):
             replies.encode(
                 route.view(
-                    ReadContext(MACHINE, 0, int, Usage(), TrendStore(1), lambda *_: None), request
+                    ReadContext(NODE.machine, 0, int, Usage(), TrendStore(1), lambda *_: None),
+                    request,
                 ),
                 is_cbor,
             )
@@ -102,7 +102,7 @@ def credentials(data: bytes) -> None:
         with contextlib.suppress(passes.PassInvalid):
             raise AssertionError(passes.read(credential, KEYS))
         try:
-            raise AssertionError(_principals().find(MACHINE.access, f"Bearer {credential}"))
+            raise AssertionError(_principals().find(NODE, f"Bearer {credential}"))
         except replies.Problem as problem:
             problem.response(is_cbor=False)
 

@@ -30,22 +30,21 @@ STARTS_WITHIN_S = 60.0
 
 @contextmanager
 def serving(
-    *, skips_waits: bool = False, wall_ms: int | None = None, **settings: Any
+    node: LocalNode | None = None, *, skips_waits: bool = False, **settings: Any
 ) -> Iterator[str]:
     """Run the node, and yield its address.
 
     Args:
         skips_waits: while a request waits, cluster time jumps to the next deadline.
-        wall_ms: the wall clock of the state machine; the gateway has the real one.
         settings: those of the gateway.
     """
+    node = node or LocalNode()
     started = threading.Event()
     places: list[str] = []
     loop = asyncio.new_event_loop()
     ending = asyncio.Event()
 
     async def serve() -> None:
-        node = LocalNode(wall_ms=wall_ms)
         gateway = Gateway(node, GatewaySettings(linger_ms=20, **settings), clock=monotonic)
         await gateway.start("127.0.0.1", 0)
         host, port = gateway.addresses[0]

@@ -14,6 +14,7 @@ from coterie.cli.run import claim, provide
 from coterie.cli.support import waiting
 from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.host.clock import wall_ms
+from coterie.testing.local_node import LocalNode
 from tests.cli.machine import Shell, serving
 from tests.cli.primitives.test_revoke import prepare, shown, start
 from tests.cli.running import clean_environ, coterie, line_of, rest_of
@@ -25,10 +26,15 @@ BACKUP = "coterie lock backup --wait 0 --quiet -- true"
 
 
 @pytest.fixture
-def root(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Shell]:
-    """Yield the shell of an administrator, whose commands have run some days ago: 80, or the parameter."""
-    then_ms = wall_ms() - int(getattr(request, "param", 80) * DAY_MS)
-    with serving(wall_ms=then_ms, principals=Principals([SECRET], is_on=True)) as endpoint:
+def node(request: pytest.FixtureRequest) -> LocalNode:
+    """Return a node whose time is some days ago: 0, or the parameter."""
+    return LocalNode(wall_ms=wall_ms() - int(getattr(request, "param", 0) * DAY_MS))
+
+
+@pytest.fixture
+def root(tmp_path: Path, node: LocalNode) -> Iterator[Shell]:
+    """Yield the shell of an administrator."""
+    with serving(node, principals=Principals([SECRET], is_on=True)) as endpoint:
         shell = Shell(endpoint, tmp_path, {"COTERIE_ACCESS_TOKEN": root_token(SECRET)})
         shell.line('coterie roles set cron "use locks/backup"')
         yield shell
@@ -47,7 +53,7 @@ def get(shell: Shell, path: str) -> str:
 
 
 @pytest.mark.parametrize(
-    ("root", "ttl", "code", "message", "is_listed"),
+    ("node", "ttl", "code", "message", "is_listed"),
     [
         (75, "90d", 0, "^$", False),
         (80, "90d", 0, 'token of "cron" expires in', True),
@@ -55,13 +61,21 @@ def get(shell: Shell, path: str) -> str:
         (1, "7d", 0, "^$", False),
         (0.9, "1d", 0, "expires in", False),
     ],
-    indirect=["root"],
+    indirect=["node"],
 )
 def test_the_expiry_of_a_token_is_announced(
-    root: Shell, ttl: str, code: int, message: str, is_listed: bool, monkeypatch: pytest.MonkeyPatch
+    root: Shell,
+    node: LocalNode,
+    ttl: str,
+    code: int,
+    message: str,
+    is_listed: bool,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("coterie.cli.support.acquiring.IDENTITY_TIMEOUT_MS", 60_000)
-    ran = with_token(root, ttl).line(BACKUP)
+    cron = with_token(root, ttl)
+    monkeypatch.setattr(node, "wall_ms", wall_ms)
+    ran = cron.line(BACKUP)
     assert (ran.code, bool(re.search(message, ran.err))) == (code, True), ran.err
     assert ("token_expires" in get(root, "/v1/warnings")) == is_listed
     assert ('{reason="token_expires",token="a7"}' in get(root, "/metrics")) == is_listed

@@ -16,6 +16,7 @@ import pytest
 
 from coterie.cli import PRIMITIVES
 from coterie.cli.support import rendering
+from coterie.testing.local_node import LocalNode
 from tests.cli.machine import Shell, serving
 from tests.cli.test_examples import group_of
 from tests.host.systems import needs_linux
@@ -96,7 +97,7 @@ def test_a_schedule_shows_its_next_runs(shell: Shell) -> None:
 @pytest.fixture
 def shell_in_2026(tmp_path: Path) -> Iterator[Shell]:
     """Yield a shell whose cluster has a wall clock, without which no schedule has a next run."""
-    with serving(wall_ms=1_767_225_600_000) as endpoint:
+    with serving(LocalNode(wall_ms=1_767_225_600_000)) as endpoint:
         yield Shell(endpoint, tmp_path)
 
 
