@@ -113,6 +113,13 @@ def test_the_workers_of_a_full_tube_are_not_the_remedy_for_further_jobs() -> Non
         assert ("jobs that put further jobs" in found.advice) == has_workers
 
 
+def test_the_advice_for_a_large_tube_names_the_voter_that_limits_the_memory() -> None:
+    more = "raise memory_max on n3; n3 is unreachable"
+    use = of_memory(used_bytes=100, tubes=[{"name": "crawl", "bytes": 100}])
+    [found] = symptoms(use | {"why_full": f"full; wait, or {more}"})
+    assert ('tube "crawl"' in found.advice, f"; or {more};" in found.advice) == (True, True)
+
+
 def test_a_number_is_announced_until_it_refuses() -> None:
     tubes = [{"name": "bulk", "bytes": 10}]
     for used, reasons in (799, []), (800, ["cluster_almost_full"]):

@@ -228,25 +228,23 @@ def test_a_full_cluster_names_its_tubes_and_a_purge_helps_at_once(make: Make) ->
 
 
 def test_the_smallest_voter_limits_the_quota_and_is_named(make: Make) -> None:
+    with pytest.raises(errors.MemoryFull, match=r"raise memory_max on c$"):
+        with_small_voter(make).submit("a", PUT)
+
+
+def with_small_voter(make: Make) -> Nodes:
+    """Return an idle cluster that is too full for c."""
     nodes = make(memory_max=1_024 * MB)
     nodes.elect()
     for _ in range(3):
         nodes.answer(nodes.submit("a", PutJob("t", bytes(MB))))
     nodes.restart("c", memory_max=SMALL)
     nodes.run(2.0)
-    with pytest.raises(errors.MemoryFull, match=r"raise memory_max on c$"):
-        nodes.submit("a", PUT)
+    return nodes
 
 
 def with_small_voter_away(make: Make) -> Nodes:
-    """Return a cluster that is too full for c, which has stopped."""
-    nodes = make(memory_max=1_024 * MB)
-    nodes.elect()
-    for _ in range(3):
-        nodes.answer(nodes.submit("a", PutJob("t", bytes(MB))))
-    nodes.restart("c", memory_max=SMALL)
-    nodes.run(2.0)
-    nodes.session("a")
+    nodes = with_small_voter(make)
     nodes.crash("c")
     nodes.run(30.0)
     return nodes
@@ -282,6 +280,19 @@ def test_the_limit_rises_when_the_absent_voter_returns_with_more_memory(make: Ma
     nodes.run(2.0)
     for name in nodes.names:
         nodes.answer(nodes.submit(name, PUT))
+
+
+def test_the_limit_rises_on_an_idle_follower_that_has_not_met_the_absent_voter(make: Make) -> None:
+    nodes = make(memory_max=1_024 * MB)
+    nodes.elect()
+    nodes.answer(nodes.submit("a", PutJob("t", bytes(MB))))
+    nodes.restart("b", memory_max=SMALL)
+    nodes.run(2.0)
+    nodes.answer(nodes.submit("a", PutJob("t", bytes(900_000))))
+    nodes.crash("c")
+    nodes.restart("b", memory_max=1_024 * MB)
+    nodes.run(3.0)
+    nodes.answer(nodes.submit("b", PutJob("t", bytes(MB))))
 
 
 def test_an_absent_learner_limits_nothing(make: Make) -> None:

@@ -18,6 +18,7 @@ START_NODES: Final = "start the nodes that are down, and check their logs"
 _NEW_CERTIFICATE: Final = "replace the files; running nodes load them within seconds"
 _DISK_FULL_BYTES: Final = 1 << 20
 _VOTERS_MIN: Final = 3
+_MORE_MEMORY: Final = "raise memory_max"
 
 _LARGE_TUBE_PART: Final = 4
 """A tube with this part of the used memory is named as its cause."""
@@ -317,7 +318,8 @@ def _capacity(view: ClusterView) -> Iterator[Symptom]:
     if view.why_full:
         why, _, advice = view.why_full.partition("; ")
         # A disk can be the cause, too.
-        advice = (is_low and _large_tube(use)) or advice
+        more_memory = "".join(advice.partition(_MORE_MEMORY)[1:])
+        advice = (is_low and _large_tube(use, more_memory)) or advice
         yield Symptom("cluster_full", "", f"new data is refused: {why}", advice)
     elif is_low:
         text = f"objects use {percent}% of their memory; at 100%, new data is refused"
@@ -398,7 +400,8 @@ def _of_owner(limit: LimitReached) -> tuple[str, str]:
 
 def _advice_at(what: str, use: MemoryUse | None) -> str:
     """Return the advice for a limit of the whole cluster."""
-    if what in {"memory", "jobs"} and (advice := _large_tube(use, is_memory=what == "memory")):
+    more_memory = _MORE_MEMORY if what == "memory" else ""
+    if what in {"memory", "jobs"} and (advice := _large_tube(use, more_memory)):
         return advice
     advice = _AT_LIMITS.get(what) or how_to_remove(what)
     for one in use.numbers if use else ():
@@ -412,11 +415,11 @@ def how_to_remove(what: str) -> str:
     return _REMOVALS.get(what, f"delete {what} that are not needed")
 
 
-def _large_tube(use: MemoryUse | None, *, is_memory: bool = True) -> str | None:
+def _large_tube(use: MemoryUse | None, more_memory: str) -> str | None:
     """Return the advice if one tube has most of the data.
 
     Args:
-        is_memory: the limit is the memory, so more of it helps.
+        more_memory: how to get more memory; empty if that does not help.
     """
     if not use or not use.tubes:
         return None
@@ -425,8 +428,8 @@ def _large_tube(use: MemoryUse | None, *, is_memory: bool = True) -> str | None:
     steps = "stop its producer, and start workers"
     if tube.has_workers:
         steps = "stop its producer, and let its workers catch up"
-    if is_memory:
-        steps += "; or raise memory_max"
+    if more_memory:
+        steps += f"; or {more_memory}"
     if tube.has_workers:
         steps += "; jobs that put further jobs into it cannot finish while it is full, whatever the number of workers, so let them use another tube"
     return (

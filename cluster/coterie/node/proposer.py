@@ -163,6 +163,9 @@ class Proposer:
             # The entry in progress contains a time. Deadlines that are due are checked when it is
             # applied.
             return False
+        if self._capacity.quota != machine.core.accounts.quota:
+            # A node that starts while the smallest voter is absent knows its limit only from the log.
+            return True
         deadline_ms, _ = self._next_timers()
         if deadline_ms is not None and (
             deadline_ms <= now_ms or self._round_at - term.sealed_at >= self._settings.time_every
