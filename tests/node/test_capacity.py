@@ -76,6 +76,9 @@ def test_a_full_voter_stops_growth_on_all_nodes(
         (300, 0, 0, "data"),
         # This snapshot does not fit, and has taken the room of the log.
         (300, 300, 0, "data and leases"),
+        # No snapshot fits, so the log has grown. The last space is for the snapshot after a purge.
+        (300, 200, 100, "data"),
+        (300, 0, 290, "data and leases"),
     ],
 )
 def test_a_backlog_beside_a_snapshot_in_progress(
@@ -86,7 +89,7 @@ def test_a_backlog_beside_a_snapshot_in_progress(
     log_mb: int,
     is_refused: str,
 ) -> None:
-    """The state uses 36 % of the disk. The written parts of the next snapshot and of the log count only once."""
+    """The state uses 36 % of the disk. The written part of the next snapshot counts only once."""
     nodes = make()
     nodes.elect()
     session = nodes.session("c")
@@ -99,6 +102,19 @@ def test_a_backlog_beside_a_snapshot_in_progress(
     for kind, command in ("data", PUT), ("leases", AcquireLock(session, "door")):
         with pytest.raises(errors.DiskFull) if kind in is_refused else contextlib.nullcontext():
             nodes.answer(nodes.submit("c", command))
+
+
+def test_data_leaves_room_for_the_snapshots_after_the_next_one(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The log is full of new jobs. The next snapshot fits, but two of that size and a new log would not."""
+    nodes = make()
+    nodes.elect()
+    monkeypatch.setattr(Machine, "bytes_max", 216 * MB)
+    nodes.storage["b"] = Storage(500 * MB, 284 * MB, 64 * MB, 152 * MB, 0)
+    nodes.run(2.0)
+    with pytest.raises(errors.DiskFull):
+        nodes.submit("c", PUT)
 
 
 def test_a_full_cluster_can_pause_a_room_but_not_add_one(make: Make) -> None:

@@ -114,12 +114,14 @@ class TestWallClock:
         assert (wall.now_ms(), wall.skews_ms()) == (100_000, {})
 
     def test_a_delayed_message_does_not_indicate_a_late_clock(self) -> None:
-        """The earliest of the last reports counts; after some time, a clock may be set back."""
+        """The fastest of the last reports counts. A larger step back than any delay counts at once."""
         wall = self.seen(1, 0)
-        wall.note("n0", 100_000 - 5_000)
+        wall.note("n0", 100_000 - 900)
         assert wall.skews_ms() == {"n0": 0}
         for _ in range(8):
-            wall.note("n0", 100_000 - 5_000)
+            wall.note("n0", 100_000 - 900)
+        assert wall.skews_ms() == {"n0": -900}
+        wall.note("n0", 100_000 - 5_000)
         assert wall.skews_ms() == {"n0": -5_000}
         wall.keep_only(["n1"])
         assert wall.skews_ms() == {}

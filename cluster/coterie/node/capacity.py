@@ -237,13 +237,17 @@ class Capacity:
                 yield _Shortage(lacks, node, DiskFull, advice)
 
     def _lacking_space(self, disk: Storage, state_bytes: int) -> Space:
-        """Return what a disk has no room for. The written parts of the log and the next snapshot count only once."""
-        for_log = max(0, self._log_bytes - disk.log_bytes) + JOURNAL_ROOM_BYTES
-        if for_log > disk.disk_free_bytes:
+        """Return what a disk has no room for."""
+        # The log cannot use the space of a snapshot in progress, so it needs space that is really free.
+        if max(0, self._log_bytes - disk.log_bytes) + JOURNAL_ROOM_BYTES > disk.disk_free_bytes:
+            return Space.LOG
+        available = disk.disk_free_bytes + disk.temporary_bytes
+        for_log = self._log_bytes + JOURNAL_ROOM_BYTES
+        # If no snapshot fits, the log keeps growing. It must leave room for the small snapshot after a purge.
+        if for_log > available:
             return Space.LOG
         # The files shrink only with the next snapshot, but deletions must count immediately.
         for_snapshot = min(state_bytes, (disk.snapshot_bytes or 0) + disk.log_bytes)
-        available = disk.disk_free_bytes + disk.temporary_bytes
         fits = for_log + for_snapshot <= _DISK_SHARE_MAX * available
         return Space.NONE if fits else Space.SNAPSHOT
 
@@ -254,7 +258,7 @@ def _how_to_raise(smallest: list[str], voters: Collection[str], present: Collect
     advice = f"raise memory_max on {names}"
     if absent := next((node for node in smallest if node not in present), None):
         advice += (
-            f"; {absent} is unreachable, and its limit applies until it is back "
+            f"; {absent} is unreachable, so the limit cannot rise until it is back "
             f"or you run `coterie members remove {absent}`"
         )
     return advice

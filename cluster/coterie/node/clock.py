@@ -95,7 +95,11 @@ class WallClock:
             steady_ms = self._steady_ms()
             if agreed_ms:
                 self._agreed = agreed_ms - steady_ms
-            self._seen.setdefault(peer, deque(maxlen=_REPORTS_KEPT)).append(peer_ms - steady_ms)
+            offset = peer_ms - steady_ms
+            seen = self._seen.setdefault(peer, deque(maxlen=_REPORTS_KEPT))
+            if seen and offset < max(seen) - SKEW_MS_MAX:
+                seen.clear()  # The clock was set back. A report that is so late does not get here.
+            seen.append(offset)
             self._agree(self._wall_ms() - steady_ms)
 
     def keep_only(self, present: Container[str]) -> None:

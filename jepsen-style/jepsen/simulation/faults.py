@@ -241,7 +241,7 @@ def absence(world: World, rng: random.Random) -> Nemesis:
     gone.wall_ahead_ms = other.wall_ahead_ms = 0
     world.log("clocks", "all are correct again")
     gone.start()
-    yield 6 * SECOND  # Nodes need some reports to notice that a clock was set back.
+    yield 2 * SECOND  # Until all nodes have reported their corrected clocks.
     world.has_absence = False
 
 
