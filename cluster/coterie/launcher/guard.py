@@ -349,7 +349,7 @@ class StderrCopier:
         tail = self._tail
         if len(tail) == TAIL_BYTES:
             # The tail may begin in the middle of a credential, which the parent could not recognize and mask.
-            tail = re.sub(rb"^[\w.+/=-]+", b"", tail)
+            tail = re.sub(rb"^[\w.+/=-]{1,4096}", b"", tail)
         return tail.decode(errors="replace")
 
     def _read(self) -> bytes:

@@ -269,6 +269,15 @@ async def test_a_missing_right_of_the_fronts_is_named(shell: Shell, tmp_path: Pa
     assert (await check()).state == "ok"
 
 
+def test_the_default_endpoints_use_tls_if_an_authority_is_given(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trustme.CA().cert_pem.write_to_path(tmp_path / "ca.pem")
+    monkeypatch.setattr("coterie.cli.admin.doctor.DEFAULT_ENDPOINTS", "127.0.0.1:1")
+    shell = Shell("", tmp_path, {"COTERIE_CA": str(tmp_path / "ca.pem")})
+    assert "https://127.0.0.1:1" in shell.run("doctor").out
+
+
 def test_exit_codes(tmp_path: Path) -> None:
     """1 for problems, 2 for invalid settings."""
     with serving() as endpoint:

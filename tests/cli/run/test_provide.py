@@ -203,7 +203,7 @@ async def test_a_provider_waits_for_a_new_token_in_its_file(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize(
-    "label", ["os!=ios", "os != ios", "os==ios", "ram>=8", "ram<=8", "os~=i.*"]
+    "label", ["os!=ios", "os != ios", "os = ios", "os==ios", "ram>=8", "ram<=8", "os~=i.*"]
 )
 @pytest.mark.parametrize("command", ["claim lab --wait 0s", "resources claim lab", "provide lab a"])
 def test_a_label_is_not_a_comparison(shell: Shell, command: str, label: str) -> None:

@@ -149,6 +149,10 @@ def test_no_part_of_a_token_is_stored(shell: Shell, script: str) -> None:
     assert (FAILED in stored, "5e5e5e5e" in stored) == (True, False)
 
 
+def test_the_end_of_a_very_long_word_is_stored(shell: Shell) -> None:
+    assert "x" * 3_000 in stored_after(shell, "printf '%9000s' x | tr ' ' x >&2")
+
+
 async def test_any_bytes_are_passed_on_unchanged_and_stored_as_plain_text(shell: Shell) -> None:
     data = "😀".encode() * 300_000 + b"\n 1%\r99%\r\n\x1b[1;31mbad\x1b[0m \xff\x00\xe2\x80\xae\n \n"
     (shell.folder / "data").write_bytes(data)

@@ -140,7 +140,9 @@ async def examine(
     from coterie.host.clock import wall_ms
 
     own: tuple[str, ...] = () if config is None else (_own_url(config),)
-    first = endpoints or own or parse_endpoints(DEFAULT_ENDPOINTS, is_secure=False)
+    first = (
+        endpoints or own or parse_endpoints(DEFAULT_ENDPOINTS, is_secure=tls_context() is not None)
+    )
     wait_for_dns((*first, *own))
     states, failures = request_states((*first, *own), timeout_ms)
     if not endpoints and not own:

@@ -83,9 +83,13 @@ class Label(click.ParamType):  # type: ignore[type-arg]
         """Split at the first `=`."""
         name, _, text = value.partition("=")
         # `os!=ios` would select the label "os!", and the claim would wait for a ticket that does not exist.
-        is_comparison = name.endswith(("!", "<", ">", "~")) or text.startswith("=")
+        is_comparison = name.endswith(("!", "<", ">", "~", " ")) or text.startswith("=")
         if not name or not text or is_comparison:
-            note = ". Labels can only be compared for equality" if is_comparison else ""
+            note = (
+                ". Labels can only be compared for equality, without spaces"
+                if is_comparison
+                else ""
+            )
             message = f'invalid label "{value}"; expected NAME=VALUE, such as os=android{note}'
             self.fail(message, param, ctx)
         return name, text
