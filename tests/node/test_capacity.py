@@ -117,6 +117,22 @@ def test_data_leaves_room_for_the_snapshots_after_the_next_one(
         nodes.submit("c", PUT)
 
 
+@pytest.mark.parametrize(
+    ("free_mb", "snapshot_mb", "is_written"), [(70, 190, True), (70, 1, False), (500, 190, False)]
+)
+def test_a_full_disk_gets_the_space_of_deleted_jobs_back(
+    make: Make, free_mb: int, snapshot_mb: int, is_written: bool
+) -> None:
+    """They are still in its snapshot. While all is refused, the log does not grow, so no other one would be due."""
+    nodes = make()
+    nodes.elect()
+    nodes.answer(nodes.submit("a", PurgeTube("t")))
+    nodes.storage["b"] = Storage(1_000 * MB, free_mb * MB, 40 * MB, snapshot_mb * MB, 0)
+    nodes.run(2.0)
+    written = [name for name in nodes.names if nodes[name].engine.snapshots.latest]
+    assert written == ["b"] * is_written
+
+
 def test_a_full_cluster_can_pause_a_room_but_not_add_one(make: Make) -> None:
     nodes, room = make(memory_max=1_000 * MB), SetRoom("r", 5, 1_000, 2)
     nodes.elect()

@@ -109,6 +109,7 @@ class Capacity:
     Attributes:
         promotable: nodes that would not make the cluster refuse new data if they became voters.
         quota: bytes for the state; 0 if no voter has a limit.
+        needs_smaller_snapshot: this node lacks space, and most of its snapshot is data that was deleted.
     """
 
     def __init__(self, settings: NodeSettings, machine: Callable[[], Machine]) -> None:
@@ -125,6 +126,7 @@ class Capacity:
         self._long_logs: list[str] = []
         self.quota = quota_of(settings.memory_max, settings.engine.snapshot_bytes)
         self.promotable: set[str] = set()
+        self.needs_smaller_snapshot = False
 
     def check(self, command: Command, principal: str) -> None:
         """Raise MemoryFull or DiskFull if there is not enough space for a command of a principal."""
@@ -201,6 +203,13 @@ class Capacity:
             (one for one in shortages if one.node in voters),
             key=attrgetter("lacks"),
             default=None,
+        )
+        # While all new requests are refused, the log hardly grows, so the next snapshot would not be due for long.
+        disk = reports[self._settings.node].disk
+        self.needs_smaller_snapshot = bool(
+            disk
+            and (disk.snapshot_bytes or 0) > 2 * machine.bytes_max + JOURNAL_ROOM_BYTES
+            and self._lacking_space(disk, machine.bytes_max)
         )
         why_full, used = self.why_full, machine.core.accounts.object_bytes
         self.promotable = {node for node, report in reports.items() if report.has_state}

@@ -564,7 +564,9 @@ class Node:
         self._founding.step(now)
         self._transfers.sweep(now)
         self._backups.sweep(now)
-        self.engine.is_snapshot_due = self.replica.is_snapshot_due()
+        self.engine.is_snapshot_due = (
+            self.replica.is_snapshot_due() or self._capacity.needs_smaller_snapshot
+        )
         if self.health.has_readiness_changed(now):
             self._status_at = now
 

@@ -70,7 +70,7 @@ class CatchUp(EngineBase):
         """Args: see `Engine`."""
         self.snapshots_installed = 0
         self.may_compact = True
-        # Set by the node if a restart would repeat too much work.
+        # Set by the node if a restart would repeat too much work, or a smaller snapshot would free needed space.
         self.is_snapshot_due = False
         # The memory of the entries that are kept although the latest snapshot contains them.
         self._compactable_bytes = 0
