@@ -226,6 +226,9 @@ def absence(world: World, rng: random.Random) -> Nemesis:
         first.wall_ahead_ms = ahead_ms
         world.log("clocks", f"{first.name}: off by {ahead_ms / 1000:+.0f} s")
     yield rng.randrange(SECOND)
+    # A node that is restarting to load a snapshot cannot be killed. It would start again, beside a second wrong clock.
+    while gone.subject is None:
+        yield 20 * MS
     gone.kill(power=_power(world, rng))
     names = [name for name in world.names if name != gone.name]
     yield SECOND  # Until the next status is due, its last report may count.
