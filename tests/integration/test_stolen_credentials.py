@@ -23,8 +23,11 @@ def report() -> None: ...
 
 @app.job(every="1d")
 def clean_up() -> None: ...
+
+@app.job(every="1d")
+def sweep() -> None: ...
 """
-REPORT, CLEAN_UP = "shop.schedules/report", "shop.schedules/clean_up"
+CLEAN_UP, REPORT, SWEEP = (f"shop.schedules/{name}" for name in ("clean_up", "report", "sweep"))
 
 
 @pytest.mark.parametrize("principal", ["mailer", "cert:mailer", ROLE])
@@ -79,7 +82,9 @@ async def test_revoke_pause_and_apply(
         await thief_gets(0)
         for line in (
             f"schedules set evil --every 1d --tube t --overlap allow --body {'x' * 30_000}",
-            f"schedules set {CLEAN_UP} --tube shop --body evil",
+            f"schedules set {CLEAN_UP} --tube shop --body evil --job-key evil",
+            # This changes only the owner, whose memory limit then applies to the jobs.
+            f"schedules set {SWEEP} --tube shop",
             f"schedules set {REPORT} --start 2100-01-01T00:00:00Z",
         ):
             code, _, errors = await thief(line)
@@ -91,7 +96,7 @@ async def test_revoke_pause_and_apply(
             await operator(f"roles set {principal} --unset rights")
             await operator(f"sessions revoke-all --principal {principal}")
         paused = await operator(f"schedules pause --principal {principal} -o name")
-        assert paused.split() == ["evil", CLEAN_UP]
+        assert paused.split() == ["evil", CLEAN_UP, SWEEP]
         await operator("schedules apply shop:app")
 
         schedules = json.loads(await operator("schedules list -o json"))["schedules"]
@@ -99,6 +104,7 @@ async def test_revoke_pause_and_apply(
             (True, principal, None),
             (True, "root", None),
             (False, "root", None),
+            (True, "root", None),
         ]
         assert "evil" not in str(schedules[1]["job"])
         await thief_gets(1)

@@ -84,8 +84,10 @@ async def test_a_deployment_sets_the_schedules(shell: Shell, module: Path) -> No
     assert await apply() == "No changes"
     module.write_text(APP.replace('cron="@yearly"', 'every="1d"'))
     await apply()
-    shell.line("coterie schedules set shop.schedules/clean_up --start 2100-01-01T00:00:00Z")
-    assert [await apply(), await apply()] == ['Changed schedule "clean_up"', "No changes"]
+    # The code cannot declare these, and each can stop the schedule.
+    for option in "--start 2100-01-01T00:00:00Z", "--job-key taken", "--group busy":
+        assert shell.line(f"coterie schedules set shop.schedules/clean_up {option}").code == 0
+        assert [await apply(), await apply()] == ['Changed schedule "clean_up"', "No changes"]
     module.write_text(APP.replace(', cron="@yearly"', ""))
     assert await apply() == 'Removed schedule "clean_up"'
 

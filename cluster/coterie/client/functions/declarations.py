@@ -58,10 +58,7 @@ class Declarations:
         self._client, self._prefix, self._command = client, schedule_prefix(owner), command
         self._lock_name = f"{owner}.schedules"
         self._removed = client.pool(f"{owner}.removed")
-        # A program cannot declare a `start`. One that was set by hand can stop the schedule for years, so remove it.
-        self.declared = {
-            Item("schedule", name): value | {"start_ms": None} for name, value in schedules.items()
-        }
+        self.declared = {Item("schedule", name): _whole(value) for name, value in schedules.items()}
 
     def changes(self) -> dict[Item, str]:
         """Return the items that differ in the cluster, each with "create", "change" or "remove"."""
@@ -73,14 +70,19 @@ class Declarations:
         }
 
     def apply(self) -> dict[Item, str]:
-        """Make the cluster match the declarations, and return the changes. A paused schedule stays paused."""
+        """Make the cluster match the declarations, and return the changes.
+
+        The principal of the client then owns all declared schedules. A paused schedule stays paused.
+        """
         with self._client.lock(self._lock_name):
             changes = self.changes()
             before = self._removed_items()
             removed = (before | set(map(str, changes))) - set(map(str, self.declared))
             if removed != before:
                 self._removed.put(sorted(removed), replace=True)
-            for item in changes:
+            # A schedule with the right settings can still belong to a thief, whose memory limit would refuse its jobs.
+            schedules = {item for item in self.declared if item.category == "schedule"}
+            for item in sorted(changes.keys() | schedules):
                 self.write(item)
             return changes
 
@@ -169,6 +171,15 @@ def as_request(members: dict[str, Any]) -> dict[str, Any]:
             is_nested = isinstance(value, dict) and name != "body"
             request[name] = as_request(value) if is_nested else value
     return request
+
+
+def _whole(schedule: dict[str, Any]) -> dict[str, Any]:
+    """Add the defaults of the settings that a program does not declare.
+
+    If one was set by hand, it can stop the schedule for years: a late start, or a key that another job has.
+    Only `paused` and `catchup_window` are left to operators.
+    """
+    return schedule | {"start_ms": None, "job": {"key": None, "group": None} | schedule["job"]}
 
 
 def _matches(declared: Any, current: Any) -> bool:
