@@ -387,6 +387,22 @@ async def test_the_key_of_a_job_stops_a_schedule_that_allows_overlaps(
     assert list(worst(api.node)) == reasons
 
 
+async def test_another_job_with_the_key_of_a_schedule_is_reported(api: Api) -> None:
+    """That job is not a run of the schedule, but each run is skipped because of it."""
+    other = api.node.carry_out(PutJob("t", b"", key="report", delay_ms=DAY_MS)).job
+    job = {"tube": "t", "key": "report"}
+    await api.call("PUT", "/v1/schedules/report", {"every": "1h", "job": job})
+    await api.advance(59 * MINUTE_MS)
+    assert worst(api.node) == {}
+    await api.advance(MINUTE_MS)
+    found = worst(api.node)["run_overdue"]
+    assert found.text.endswith(f"job {other} has not ended after 1h, and is delayed")
+    assert 'has the key "report"' in found.advice
+    assert f"`coterie jobs cancel {other} --running`" in found.advice
+    assert (await api.delete(f"/v1/jobs/{other}?running=true")).status < 300
+    assert worst(api.node) == {}
+
+
 async def start_hourly_run(api: Api, **settings: Any) -> int:
     """Create the schedule "report", wait for its first due time, and return its job."""
     job = {"tube": "t", "ttr": "1d"}
