@@ -140,6 +140,8 @@ def test_the_schedules_of_a_principal_are_paused(tmp_path: Path) -> None:
         assert shell.line("coterie schedules pause --principal ann -o name").out.split() == many
         ran = shell.line("coterie schedules pause --principal ann")
         assert (ran.code, ran.out, "no schedule" in ran.err) == (0, "", True)
+        ran = shell.line("coterie schedules pause --principal cert:ann")
+        assert 'their owners are "ann", "root"' in ran.err
         with Client(endpoint, token=root) as client:
             assert [one.name for one in client.schedules() if not one.paused] == ["other"]
 

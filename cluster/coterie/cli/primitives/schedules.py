@@ -111,17 +111,17 @@ def names_to_pause(client: BlockingClient, values: dict[str, Any]) -> dict[str, 
         raise click.UsageError("give either NAME or --principal")
     if name:
         return {"name": [name]}
-    names: list[str] = []
-    after = None
-    while True:
-        page = client.send(operations.list_schedules(after=after))
-        names += (
-            one.name for one in page.schedules if one.principal == principal and not one.paused
-        )
-        if (after := page.next) is None:
-            break
+    page = client.send(operations.list_schedules())
+    schedules = [*page.schedules]
+    while page.next is not None:
+        page = client.send(operations.list_schedules(after=page.next))
+        schedules += page.schedules
+    names = [one.name for one in schedules if one.principal == principal and not one.paused]
     if not names:
-        echo_err(f'"{principal}" has no schedule that you may read and that is not paused')
+        # After a theft, a wrong name such as "ann" for "cert:ann" must not look like a success.
+        owners = ", ".join(sorted({f'"{one.principal}"' for one in schedules if one.principal}))
+        hint = owners and f"; their owners are {owners}"
+        echo_err(f'"{principal}" has no schedule to pause among those that you may read{hint}')
     return {"name": names}
 
 
