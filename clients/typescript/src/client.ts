@@ -1,6 +1,6 @@
 import { createPlatform } from "#platform";
 import type { JobPut, JobSelection, TasksPut, WatchEvent } from "./api.js";
-import { ClosedError, LostError, messageOf, UnavailableError } from "./errors.js";
+import { ClosedError, LostError, messageOf, printable, UnavailableError, warn } from "./errors.js";
 import type { Held } from "./lease.js";
 import {
   checkSelector,
@@ -115,10 +115,10 @@ export class Client implements AsyncDisposable {
     checkOptions("Client", options);
     checkOptions("the client's session", options.session);
     checkOptions("tls", options.tls);
-    const { timeoutMs = 10_000, session = {}, onError = console.warn } = options;
+    const { timeoutMs = 10_000, session = {}, onError = warn } = options;
     // An error of `onError` must not interrupt the library.
     const report = (message: string, cause: unknown) =>
-      queueMicrotask(() => onError(new Error(`${message}: ${messageOf(cause)}`, { cause })));
+      queueMicrotask(() => onError(new Error(printable(`${message}: ${messageOf(cause)}`), { cause })));
     this.#connection = new Connection(createPlatform(options), timeoutMs, report);
     this.#sessionOptions = session;
   }

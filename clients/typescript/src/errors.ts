@@ -147,3 +147,17 @@ export function stackOf(error: unknown, causes = 4): string {
   const next: unknown = error.cause ?? (error as AggregateError).errors?.[0];
   return next === undefined || causes === 0 ? stack : `${stack}\nCaused by: ${stackOf(next, causes - 1)}`;
 }
+
+/** Escape the control characters of a text. With `keepsLines`, its line feeds and tabs stay. */
+export function printable(text: string, keepsLines = false): string {
+  const escape = (found: string) => `\\x${found.charCodeAt(0).toString(16).padStart(2, "0")}`;
+  return text.replace(keepsLines ? /[^\P{Cc}\n\t]/gu : /\p{Cc}/gu, escape);
+}
+
+/** Print an error. Its cause can contain a part of a job's body, which must not control the terminal. */
+export function warn(error: Error): void {
+  const stack = stackOf(error);
+  const safe = printable(stack, true);
+  // The console indents the lines of a cause, so they cannot be taken for other lines of the log.
+  console.warn(safe === stack ? error : safe.replaceAll("\n", "\n  "));
+}

@@ -9,6 +9,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
+import { format } from "node:util";
 import { WebSocket } from "ws";
 import { Client, ClosedError, type Held, isLost, isProblem, type Job, LostError } from "@coterie/client";
 
@@ -174,6 +175,22 @@ test("retry and purge change only the selected jobs", async () => {
   assert.equal(await client.retryJobs({ tube }), 0);
   assert.equal(await client.retryJobs({ tube, id: String(job) }), 1);
   assert.equal(await client.purgeJobs({ tube, name: "" }), 5100);
+});
+
+test("a body in the error of a handler forges no line in the log", async (t) => {
+  for (const body of ["a\nforged", "\x1b[2J\x9b2J\r\nforged"]) {
+    const printed = new Promise<string>((resolve) => {
+      t.mock.method(console, "warn", (value: unknown) => resolve(format(value)));
+    });
+    await using client = new Client(patient);
+    const tube = `forged-${body.length}`;
+    await client.put(tube, body);
+    client.worker(tube, async (job) => {
+      throw new Error(`unknown customer ${job.body}`);
+    });
+    assert.match(await printed, /\n +forged/);
+    assert.doesNotMatch(await printed, /[\x1b\x9b\r]|^forged/m);
+  }
 });
 
 test("a retry reports the job that has the key of a failed one", async () => {

@@ -8,13 +8,31 @@ import os
 import sys
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
+from typing import Any
 
+from coterie.api.schema.fields import printable
 from coterie.client.rpc.connection import LOG
 from coterie.client.sync.portal import is_gevent
 
-FORMAT = "%(asctime)s %(levelname)s %(message)s"
+_FORMAT = "%(asctime)s %(levelname)s %(message)s"
 # If this many records wait for a slow reader, new ones below WARNING are dropped.
 BACKLOG_MAX = 10_000
+
+
+class _Formatter(logging.Formatter):
+    """Keeps the message of an error, which can contain a job's arguments, from forging a line or controlling a terminal."""
+
+    def formatException(self, ei: Any) -> str:  # noqa: N802 - overrides
+        lines = (printable(line.expandtabs()) for line in super().formatException(ei).split("\n"))
+        # Each line of the log begins with its date.
+        return "\n".join(f"  {line}" if line[:1].isdigit() else line for line in lines)
+
+
+def console_handler() -> logging.Handler:
+    """Return a handler for standard error, for an application that has not set up its own log."""
+    handler = logging.StreamHandler()
+    handler.setFormatter(_Formatter(_FORMAT))
+    return handler
 
 
 def print_at_once() -> None:
@@ -31,9 +49,11 @@ def show_log() -> None:
     LOG.__class__ = type("WorkerLogger", (type(LOG),), always_enabled)
     if LOG.level == logging.NOTSET and not LOG.isEnabledFor(logging.INFO):
         LOG.setLevel(logging.INFO)
+    # Django's own logger reports a failed task too. If it has no handler, Python uses this one.
+    if logging.lastResort is not None:
+        logging.lastResort.setFormatter(_Formatter())
     if not LOG.hasHandlers():
-        LOG.addHandler(handler := logging.StreamHandler())
-        handler.setFormatter(logging.Formatter(FORMAT))
+        LOG.addHandler(handler := console_handler())
         # If a job calls `logging.warning`, Python adds a handler to the root logger. Each line would then appear twice.
         handler.addFilter(lambda _: not (LOG.propagate and _has_console(logging.getLogger())))
 

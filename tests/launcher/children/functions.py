@@ -501,3 +501,8 @@ async def leaves_a_task():
         note("background")
 
     JOBS.append(asyncio.create_task(background()))
+
+
+@job
+def rejects(text):
+    raise ValueError(text)

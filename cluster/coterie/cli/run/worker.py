@@ -109,7 +109,7 @@ def command(
         return
     worker_output.print_at_once()
     found = imported(target, endpoints)
-    logging.basicConfig(level=logging.INFO, format=worker_output.FORMAT)
+    logging.basicConfig(level=logging.INFO, handlers=[worker_output.console_handler()])
     worker_output.show_log()
     if is_child:
         children.serve(found.worker())
