@@ -57,6 +57,22 @@ async def test_jobs_until_the_disk_is_full(folder: Path) -> None:
         await cluster.agree()
 
 
+async def test_a_purge_helps_a_follower_without_room_for_the_snapshot_of_the_leader(
+    folder: Path,
+) -> None:
+    """The leader has enough space, but must write a smaller snapshot, and send that one instead."""
+    async with started(folder, **SETTINGS) as cluster:
+        await cluster.kill("n1")
+        await cluster.leader("n2", "n3")
+        for _ in range(600):
+            assert (await put(cluster)).status == 201
+        await cluster.start("n1")
+        await cluster.until_status(1, "the snapshot does not fit")
+        await cluster.succeeds("jobs", "purge", "t", "--yes", at=["n2"])
+        await cluster.until_ready()
+        await cluster.agree()
+
+
 async def test_a_node_starts_after_a_snapshot_has_filled_its_disk(folder: Path) -> None:
     async with started(folder, **SETTINGS) as cluster:
         await cluster.kill("n1")

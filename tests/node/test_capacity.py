@@ -118,14 +118,28 @@ def test_data_leaves_room_for_the_snapshots_after_the_next_one(
 
 
 @pytest.mark.parametrize(
-    ("free_mb", "snapshot_mb", "is_written"), [(70, 190, True), (70, 1, False), (500, 190, False)]
+    ("free_mb", "snapshot_mb", "state_mb", "is_written"),
+    [
+        (70, 190, 0, True),
+        (300, 320, 200, True),
+        (70, 1, 0, False),
+        (500, 190, 0, False),
+        # A backlog that drains would otherwise cause one snapshot after another.
+        (300, 320, 290, False),
+    ],
 )
 def test_a_full_disk_gets_the_space_of_deleted_jobs_back(
-    make: Make, free_mb: int, snapshot_mb: int, is_written: bool
+    make: Make,
+    monkeypatch: pytest.MonkeyPatch,
+    free_mb: int,
+    snapshot_mb: int,
+    state_mb: int,
+    is_written: bool,
 ) -> None:
     """They are still in its snapshot. While all is refused, the log does not grow, so no other one would be due."""
     nodes = make()
     nodes.elect()
+    monkeypatch.setattr(Machine, "bytes_max", state_mb * MB)
     nodes.answer(nodes.submit("a", PurgeTube("t")))
     nodes.storage["b"] = Storage(1_000 * MB, free_mb * MB, 40 * MB, snapshot_mb * MB, 0)
     nodes.run(2.0)
@@ -325,6 +339,36 @@ def test_the_limit_rises_on_an_idle_follower_that_has_not_met_the_absent_voter(m
     nodes.restart("b", memory_max=1_024 * MB)
     nodes.run(3.0)
     nodes.answer(nodes.submit("b", PutJob("t", bytes(MB))))
+
+
+def test_the_limit_stays_while_the_smallest_voter_is_replaced(make: Make) -> None:
+    """Until its new data folder has the log, it is no voter. Meanwhile, the state must not outgrow it."""
+    nodes = with_small_voter_away(make)
+    change(nodes, "replace", "c")
+    nodes.run(2.0)
+    for name in "ab":
+        with pytest.raises(errors.MemoryFull, match="raise memory_max on c;"):
+            nodes.submit(name, PUT)
+    change(nodes, "remove", "c")
+    nodes.answer(nodes.submit("a", PUT))
+
+
+def test_a_node_that_is_too_small_for_the_state_gets_no_vote(make: Make) -> None:
+    """While it waits, it does not lower the limit. It does not become a voter when the others are full, either."""
+    nodes = make(memory_max=1_024 * MB)
+    engine = nodes.elect().engine
+    change(nodes, "demote", "c")
+    nodes.restart("c", memory_max=SMALL)
+    for _ in range(5):
+        nodes.answer(nodes.submit("a", PutJob("t", bytes(MB))))
+    change(nodes, "promote", "c")
+    nodes.run(2.0)
+    nodes.answer(nodes.submit("a", PUT))
+    fill(nodes, "b", errors.MemoryFull, 0.85)
+    assert engine.members.voters == ("a", "b")
+    assert "too little memory" in str(nodes["a"].status().nodes)
+    nodes.restart("c", memory_max=1_024 * MB)
+    nodes.until(lambda: "c" in engine.members.voters)
 
 
 def test_an_absent_learner_limits_nothing(make: Make) -> None:

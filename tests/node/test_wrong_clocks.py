@@ -95,14 +95,28 @@ def test_the_connected_nodes_are_corrected(make: Make, ahead_ms: int) -> None:
     assert_right_time(nodes)
 
 
-@pytest.mark.parametrize("wrong", "ab", ids=["leader", "follower"])
-def test_nodes_that_have_just_started_take_the_earlier_time(make: Make, wrong: str) -> None:
+@pytest.mark.parametrize("wrong", "ab")
+@pytest.mark.parametrize("ahead_ms", [YEAR_MS, -YEAR_MS, -600_000])
+def test_nodes_that_have_just_started_continue_the_time_of_the_log(
+    make: Make, wrong: str, ahead_ms: int
+) -> None:
+    """With a clock that is behind, schedules would repeat their runs, and expired tokens would be valid again."""
     nodes = with_job_for_next_month(make)
     nodes.crash("c")
-    nodes.wall_ahead_ms[wrong] = YEAR_MS
+    nodes.wall_ahead_ms[wrong] = ahead_ms
     nodes.restart("a")
     nodes.restart("b")
     nodes.elect("a")
+    assert_not_early(nodes)
+
+
+def test_an_old_log_does_not_change_a_time_that_a_new_leader_knows(make: Make) -> None:
+    """The cluster was idle, so the clock that is behind is closer to the time of the last entry."""
+    nodes = with_job_for_next_month(make)
+    nodes.crash("c")
+    nodes.run(20.0)
+    set_clocks(nodes, "a", -25_000)
+    nodes.elect("b")
     assert_not_early(nodes)
 
 

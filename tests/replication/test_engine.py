@@ -1420,6 +1420,8 @@ def test_the_log_waits_longer_for_a_large_snapshot(
     group.propose("a", *numbered(20, "p" * 500))
     group.until(lambda: group.engine("a").first_index > 15)
     group.heal()
+    # Until the follower has confirmed a chunk, the leader can change to a newer snapshot.
+    group.until(lambda: any(p.message.offset for p in group.sent_by("b", SnapshotResponse)))
     delay = delay_snapshot(group)
     group.until(lambda: delay.caught)
     for payload in numbered(20, "q" * 500):

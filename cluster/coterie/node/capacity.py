@@ -52,6 +52,9 @@ _RESIDENT_MAX = 1.9
 _DISK_SHARE_MAX = 0.8
 """Data is refused while the log and the next snapshot need more than this share of the free disk space."""
 
+_SHRINK_FACTOR = 1.25
+"""A snapshot is replaced early only if it is this much larger than the state. So a backlog that drains causes only a few."""
+
 
 def quota_of(memory_max: int, snapshot_bytes: int) -> int:
     """Return the bytes that a node has for the state, given these settings; 0 if there is no limit."""
@@ -107,9 +110,10 @@ class Capacity:
         machine: returns the current state.
 
     Attributes:
-        promotable: nodes that would not make the cluster refuse new data if they became voters.
+        too_small: nodes that would make the cluster refuse new data if they became voters.
+        promotable: the other nodes that have loaded the state.
         quota: bytes for the state; 0 if no voter has a limit.
-        needs_smaller_snapshot: this node lacks space, and most of its snapshot is data that was deleted.
+        needs_smaller_snapshot: much of this node's snapshot is deleted data, and a disk is too full for that.
     """
 
     def __init__(self, settings: NodeSettings, machine: Callable[[], Machine]) -> None:
@@ -125,6 +129,7 @@ class Capacity:
         self._how_to_raise = "raise memory_max on all nodes"
         self._long_logs: list[str] = []
         self.quota = quota_of(settings.memory_max, settings.engine.snapshot_bytes)
+        self.too_small: set[str] = set()
         self.promotable: set[str] = set()
         self.needs_smaller_snapshot = False
 
@@ -179,21 +184,22 @@ class Capacity:
         return None
 
     def update(
-        self, reports: Mapping[str, Report], limits: Mapping[str, int], voters: Collection[str]
+        self,
+        reports: Mapping[str, Report],
+        limits: Mapping[str, int],
+        voters: Collection[str],
+        joining: Collection[str],
     ) -> None:
         """Use the latest reports of the nodes.
 
         Args:
             reports: only the recent ones.
             limits: the last known `memory_max` of each node, even if it is absent.
+            joining: the nodes that wait for their promotion to voters.
         """
         machine, snapshot_bytes = self._machine(), self._settings.engine.snapshot_bytes
-        # A voter may have been absent since this node started. The quota of the last entry was small enough for it.
-        quotas = dict.fromkeys(voters, machine.core.accounts.quota)
-        quotas |= {node: quota_of(limit, snapshot_bytes) for node, limit in limits.items()}
-        self.quota = min((quotas[node] for node in voters if quotas[node]), default=self.quota)
-        smallest = [node for node in voters if quotas[node] == self.quota]
-        self._how_to_raise = _how_to_raise(smallest, voters, reports)
+        quotas = {node: quota_of(limit, snapshot_bytes) for node, limit in limits.items()}
+        self._choose_quota(quotas, voters, joining, reports)
         self._details.clear()
         self._long_logs = [
             node for node in voters if node in reports and reports[node].has_long_log
@@ -204,24 +210,48 @@ class Capacity:
             key=attrgetter("lacks"),
             default=None,
         )
-        # While all new requests are refused, the log hardly grows, so the next snapshot would not be due for long.
-        disk = reports[self._settings.node].disk
-        self.needs_smaller_snapshot = bool(
-            disk
-            and (disk.snapshot_bytes or 0) > 2 * machine.bytes_max + JOURNAL_ROOM_BYTES
-            and self._lacking_space(disk, machine.bytes_max)
-        )
+        self.needs_smaller_snapshot = self._is_snapshot_too_large(reports, machine.bytes_max)
         why_full, used = self.why_full, machine.core.accounts.object_bytes
-        self.promotable = {node for node, report in reports.items() if report.has_state}
-        # If the cluster is full anyway, a lost voter must still be replaced.
+        self.too_small = {node for node in quotas if 0 < quotas[node] < used}
+        # If the cluster is full anyway, a lost voter must still be replaced, by any node that can hold the state.
         if not why_full:
-            self.promotable -= {one.node for one in shortages}
-            self.promotable -= {node for node in quotas if memory_use.is_full(used, quotas[node])}
+            self.too_small |= {one.node for one in shortages}
+            self.too_small |= {node for node in quotas if memory_use.is_full(used, quotas[node])}
+        self.promotable = {node for node in reports if reports[node].has_state} - self.too_small
         if why_full and not self._was_full:
             logger.warning("refusing new data", extra={"reason": why_full})
         elif self._was_full and not why_full:
             logger.warning("space available again: accepting new data")
         self._was_full = bool(why_full)
+
+    def _choose_quota(
+        self,
+        quotas: Mapping[str, int],
+        voters: Collection[str],
+        joining: Collection[str],
+        present: Collection[str],
+    ) -> None:
+        """Set the quota, given the known quotas of the nodes."""
+        last = self._machine().core.accounts.quota
+        # A voter may have been absent since this node started. The quota of the last entry was small enough for it.
+        allowed = {node: quotas.get(node, last) for node in voters}
+        # While the smallest voter is replaced, the quota must not rise. But a new node that is too small stops nothing.
+        allowed |= {node: max(quotas.get(node, last), last) for node in joining}
+        self.quota = min(filter(None, allowed.values()), default=self.quota)
+        smallest = [node for node in allowed if allowed[node] == self.quota]
+        self._how_to_raise = _how_to_raise(smallest, allowed, present)
+
+    def _is_snapshot_too_large(self, reports: Mapping[str, Report], state_bytes: int) -> bool:
+        """Return whether this node should write a snapshot now, because deleted data takes space that a node needs.
+
+        That can also be a follower that must receive the snapshot. While requests are refused, the log hardly grows, so
+        the next one would not be due for long.
+        """
+        own = reports[self._settings.node].disk
+        size = (own and own.snapshot_bytes) or 0
+        return size > _SHRINK_FACTOR * state_bytes + JOURNAL_ROOM_BYTES and not all(
+            self._fits(size, report.disk) for report in reports.values() if report.disk
+        )
 
     def _describe(self, *, names_tubes: bool) -> str:
         text = memory_use.why_full(self._machine(), self.quota, names_tubes=names_tubes)
@@ -250,15 +280,22 @@ class Capacity:
         # The log cannot use the space of a snapshot in progress, so it needs space that is really free.
         if max(0, self._log_bytes - disk.log_bytes) + JOURNAL_ROOM_BYTES > disk.disk_free_bytes:
             return Space.LOG
-        available = disk.disk_free_bytes + disk.temporary_bytes
-        for_log = self._log_bytes + JOURNAL_ROOM_BYTES
         # If no snapshot fits, the log keeps growing. It must leave room for the small snapshot after a purge.
-        if for_log > available:
+        if self._log_bytes + JOURNAL_ROOM_BYTES > _available(disk):
             return Space.LOG
         # The files shrink only with the next snapshot, but deletions must count immediately.
         for_snapshot = min(state_bytes, (disk.snapshot_bytes or 0) + disk.log_bytes)
-        fits = for_log + for_snapshot <= _DISK_SHARE_MAX * available
-        return Space.NONE if fits else Space.SNAPSHOT
+        return Space.NONE if self._fits(for_snapshot, disk) else Space.SNAPSHOT
+
+    def _fits(self, snapshot_bytes: int, disk: Storage) -> bool:
+        """Return whether a disk has room for another snapshot of this size, and for a whole log."""
+        needed = snapshot_bytes + self._log_bytes + JOURNAL_ROOM_BYTES
+        return needed <= _DISK_SHARE_MAX * _available(disk)
+
+
+def _available(disk: Storage) -> int:
+    """Return the bytes that are free once the snapshot in progress has replaced the previous one."""
+    return disk.disk_free_bytes + disk.temporary_bytes
 
 
 def _how_to_raise(smallest: list[str], voters: Collection[str], present: Collection[str]) -> str:

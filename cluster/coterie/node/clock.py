@@ -63,7 +63,8 @@ class WallClock:
 
     While a voter is absent, the median may be in doubt. Suppose that two of three nodes are left, and their clocks
     differ. Then the clock counts that continues the time on which all three had agreed. If neither does, the earlier
-    one counts, because a job that has run early cannot be undone. Followers take the choice of the leader.
+    one counts, because a job that has run early cannot be undone. A leader that has started meanwhile does not know
+    that time, and takes the clock that is closer to the time of its log. Followers take the choice of the leader.
 
     A clock is stored as its *offset* from this node's monotonic clock, in ms, which changes only if that clock is set.
 
@@ -80,6 +81,8 @@ class WallClock:
         self._seen: dict[str, deque[int]] = {}
         # None until the clocks of a majority were known.
         self._agreed: int | None = None
+        # Since its start, this node has only seen clocks that differ, and no choice of a leader.
+        self._is_guess = True
 
     def follow(self, other_voters: Iterable[str]) -> None:
         """Set the nodes that count even while they are absent. A learner counts only while it is connected."""
@@ -94,13 +97,23 @@ class WallClock:
         if peer_ms:
             steady_ms = self._steady_ms()
             if agreed_ms:
-                self._agreed = agreed_ms - steady_ms
+                self._agreed, self._is_guess = agreed_ms - steady_ms, False
             offset = peer_ms - steady_ms
             seen = self._seen.setdefault(peer, deque(maxlen=_REPORTS_KEPT))
             if seen and offset < max(seen) - SKEW_MS_MAX:
                 seen.clear()  # The clock was set back. A report that is so late does not get here.
             seen.append(offset)
             self._agree(self._wall_ms() - steady_ms)
+
+    def lead(self, logged_ms: int) -> None:
+        """Make the choice of a new leader, given the wall time of the last entry.
+
+        A clock that is ahead is always further from that time than the right one. So is a clock that is far behind.
+        """
+        steady_ms = self._steady_ms()
+        if self._is_guess and (possible := self._possible(self._wall_ms() - steady_ms)):
+            self._agreed = min(possible, key=lambda one: abs(steady_ms + one - logged_ms))
+            self._is_guess = False
 
     def keep_only(self, present: Container[str]) -> None:
         """Remove the wall clocks of all other peers."""
@@ -123,16 +136,20 @@ class WallClock:
 
     def _agree(self, ours: int) -> None:
         """Choose one of the known clocks. Without those of a majority, the previous choice stays."""
-        clocks = sorted([ours, *map(max, self._seen.values())])
-        majority = (1 + len(self._other_voters | self._seen.keys())) // 2 + 1
-        # Each of these would be the median for some clocks of the absent voters.
-        possible = clocks[-majority:majority] if len(clocks) >= majority else []
+        if not (possible := self._possible(ours)):
+            return
+        self._is_guess &= possible[-1] - possible[0] > SKEW_MS_MAX
         if (before := self._agreed) is not None:
             close = [one for one in possible if abs(one - before) <= SKEW_MS_MAX]
             # The closest one, so that a clock which drifts does not take the time with it.
             possible = sorted(close, key=lambda one: abs(one - before)) or possible
-        if possible:
-            self._agreed = possible[0]
+        self._agreed = possible[0]
+
+    def _possible(self, ours: int) -> list[int]:
+        """Return the known clocks, earliest first, that would be the median for some clocks of the absent voters."""
+        clocks = sorted([ours, *map(max, self._seen.values())])
+        majority = (1 + len(self._other_voters | self._seen.keys())) // 2 + 1
+        return clocks[-majority:majority] if len(clocks) >= majority else []
 
     def _steady_ms(self) -> int:
         return int(self._clock() * 1000)

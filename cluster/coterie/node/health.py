@@ -273,7 +273,8 @@ class Health:
         voters = engine.members.voters if engine.members else ()
         self._measured_round_trip_ms = self._peers.longest_round_trip_ms(voters)
         limits = self._peers.memory_limits() | {self._settings.node: self._settings.memory_max}
-        self._capacity.update(reports, limits, voters)
+        joining = engine.members.joining if engine.members else ()
+        self._capacity.update(reports, limits, voters, joining)
         if self._leadership.term.clock:
             self._lag.add(lag.Report(engine.applied_index, now, now), engine.applied_index)
 
@@ -300,7 +301,7 @@ class Health:
             fronts=settings.fronts,
             now_ms=term.now_ms(self.round_at),
             wall_ms=wall_ms,
-            agreed_wall_ms=self._wall_clock.now_ms() if engine.is_leader else 0,
+            agreed_wall_ms=self._wall_clock.now_ms() if term.clock else 0,
             least_level=levels.LEAST,
             newest_level=settings.newest_level,
             digest_at=replica.digests.newest,
@@ -372,6 +373,8 @@ class Health:
             return self._why_not_a_member(now)
         if engine.leader is None:
             return "no leader"
+        if engine.install_error is not None:
+            return f"cannot install the snapshot of the leader: {engine.install_error}"
         if self._is_replaying():
             return f"replaying its log: {engine.backlog()} entries left"
         if engine.is_leader and not engine.is_settled_leader:

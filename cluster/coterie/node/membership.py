@@ -288,7 +288,10 @@ class MembersAdmin:
         )
         if is_other or self._is_lost(name):
             role = "lost"
-        why = self._why_not_promoted(now) if role == "joining" else None
+        why = None
+        if role == "joining":
+            is_too_small = name in self._capacity.too_small
+            why = _TOO_SMALL if is_too_small else self._why_not_promoted(now)
         return {"address": member.address, "member": role, "why_not_promoted": why}
 
     def _why_not_promoted(self, now: float) -> str | None:
@@ -434,6 +437,8 @@ class MembersAdmin:
 
 
 _ASK_AGAIN_S = 0.2
+
+_TOO_SMALL = "it has too little memory or disk space for the state; give it more, or delete jobs"
 
 _TEMPORARY = {"not_leader", "change_running", "is_leader", "no_majority"}
 """Errors after which the same request may succeed a moment later."""

@@ -64,6 +64,7 @@ class Proposer:
         term.sealed_at = now
         term.batcher.held = machine.core.backlog
         term.clock = LeaderClock(now, machine.now_ms)
+        self._wall_clock.lead(machine.core.wall_ms)
 
     def begin_round(self, now: float) -> None:
         """Set the time for the entries of this round. A pause within it is noticed in the next one."""

@@ -78,6 +78,7 @@ class CatchUp(EngineBase):
         self.snapshot_error: str | None = None
         self._receiving: tuple[int, SnapshotHead, SnapshotReceiver] | None = None
         self._not_taken: tuple[SnapshotHead, type[Exception]] | None = None
+        self._why_not_taken = ""
         self._receiving_since = 0.0
         self._left_out: list[Peer] = []
         self._dump_not_before = float("-inf")
@@ -89,6 +90,13 @@ class CatchUp(EngineBase):
         self._serializer = _Serializer(self, dumper)
         # Without this the library pickles snapshots.
         self._SyncObj__serializer = self._serializer
+
+    @property
+    def install_error(self) -> str | None:
+        """Why this node could not install the last snapshot of a leader; None unless it still waits for one."""
+        if self._not_taken is None or self._receiving is not None or self.is_leader:
+            return None
+        return self._why_not_taken if self._not_taken[0].index > self.applied_index else None
 
     def has_copy(self) -> bool:
         """Return whether a snapshot is being written."""
@@ -182,9 +190,12 @@ class CatchUp(EngineBase):
 
     def next_snapshot_chunk(self, peer: Peer) -> tuple[SnapshotHead, int, bool, bytes] | None:
         """Return the next chunk for `peer` in the library's format; None to wait."""
-        transfer = self._leading.snapshots.get(peer.id)
+        transfer, latest = self._leading.snapshots.get(peer.id), self.snapshots.latest
+        # The follower may have refused the snapshot because its disk is full. A newer one can be smaller.
+        if transfer and transfer.is_probing and not transfer.asked and transfer.head != latest:
+            self.forget_transfer(peer)
+            transfer = None
         if transfer is None:
-            latest = self.snapshots.latest
             if latest is None:
                 return None
             # Keep the file, even if a newer snapshot replaces it during the transfer.
@@ -317,6 +328,7 @@ class CatchUp(EngineBase):
         except (SnapshotCorrupt, SnapshotRefused) as error:
             # The old snapshot is still installed. Request this one again from the start.
             self._drop_receiving()
+            self._why_not_taken = str(error)
             if self._not_taken != (head, type(error)):
                 # Log this once; the snapshot is requested again until it is complete and there is
                 # enough space.

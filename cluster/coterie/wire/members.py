@@ -69,6 +69,11 @@ class Members(msgspec.Struct, frozen=True, array_like=True):
         """Return the names of the voters."""
         return tuple(name for name, member in self.nodes.items() if member.is_voter)
 
+    @property
+    def joining(self) -> tuple[str, ...]:
+        """Return the names of the learners that become voters when they have the log."""
+        return tuple(name for name, member in self.nodes.items() if member.promote)
+
 
 def split_address(address: str) -> tuple[str, int]:
     """Return host and port of `host:port`; an IPv6 address may be in brackets."""

@@ -77,14 +77,16 @@ def _own_wall_clock_in_doubt() -> Off:
     choice = "clocks[-majority:majority] if len(clocks) >= majority else []"
     return edited(
         WallClock,
-        "_agree",
+        "_possible",
         (choice, f"({choice}) if self._other_voters <= self._seen.keys() else [ours]"),
     )
 
 
 def _absent_limit_forgotten() -> Off:
     """Only the voters that have reported recently limit the quota."""
-    return edited(Capacity, "update", ("if quotas[node])", "if node in reports)"))
+    return edited(
+        Capacity, "_choose_quota", ("for node in voters}", "for node in voters if node in present}")
+    )
 
 
 def _always_ready() -> Off:

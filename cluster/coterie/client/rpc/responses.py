@@ -1264,7 +1264,7 @@ class NodeView(Result, frozen=True, kw_only=True):
 
     `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a
     member that came back without its data, or with an old copy) or none. `address` is that for its peers.
-    `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable.
+    `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable, or it is too small for the state.
 
     `memory` is its resident memory, as a share of its `memory_max`. `backup_at_ms` is the start of the last complete
     backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access tokens.
