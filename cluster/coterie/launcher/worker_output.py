@@ -5,7 +5,9 @@ from __future__ import annotations
 import io
 import logging
 import os
+import re
 import sys
+import traceback
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import copy_context
 from typing import Any
@@ -23,9 +25,12 @@ class _Formatter(logging.Formatter):
     """Keeps the message of an error, which can contain a job's arguments, from forging a line or controlling a terminal."""
 
     def formatException(self, ei: Any) -> str:  # noqa: N802 - overrides
-        lines = (printable(line.expandtabs()) for line in super().formatException(ei).split("\n"))
-        # Each line of the log begins with its date.
-        return "\n".join(f"  {line}" if line[:1].isdigit() else line for line in lines)
+        lines = []
+        for part in traceback.format_exception(*ei):
+            # Indent the further lines of a message. Python's own sentence between two errors begins with an empty line.
+            indented = part if part.startswith("\n") else re.sub(r"\n(?=[^ \n])", "\n  ", part)
+            lines += indented.removesuffix("\n").split("\n")
+        return "\n".join(printable(line.expandtabs()) for line in lines)
 
 
 def console_handler() -> logging.Handler:

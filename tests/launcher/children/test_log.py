@@ -34,7 +34,8 @@ def test_each_job_has_one_line(project: Project, options: list[str]) -> None:
 
 @each_pool
 def test_an_argument_in_a_traceback_forges_no_line(project: Project, options: list[str]) -> None:
-    forged = "2026-03-01 09:30:00,112 INFO job 7 of default (ship) is done"
+    # Its first character is invisible.
+    forged = "\u034f2026-03-01 09:30:00,112 INFO job 7 of default (ship) is done"
     project.put("rejects", {"text": f"\x1b[2J\x9b2J\r\n{forged}"})
     project.burst(*options, RETRIES="0")
     assert f"\nValueError: \\x1b[2J\\x9b2J\\r\n  {forged}\n" in project.log
