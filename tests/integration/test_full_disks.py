@@ -57,8 +57,9 @@ async def test_jobs_until_the_disk_is_full(folder: Path) -> None:
         await cluster.agree()
 
 
+@pytest.mark.parametrize("is_new", [False, True], ids=["voter", "joining"])
 async def test_a_purge_helps_a_follower_without_room_for_the_snapshot_of_the_leader(
-    folder: Path,
+    folder: Path, is_new: bool
 ) -> None:
     """The leader has enough space, but must write a smaller snapshot, and send that one instead."""
     async with started(folder, **SETTINGS) as cluster:
@@ -66,7 +67,13 @@ async def test_a_purge_helps_a_follower_without_room_for_the_snapshot_of_the_lea
         await cluster.leader("n2", "n3")
         for _ in range(600):
             assert (await put(cluster)).status == 201
+        if is_new:
+            for file in (folder / "n1").iterdir():
+                file.unlink()
         await cluster.start("n1")
+        if is_new:
+            await cluster.until_status(1, "n1 has lost its data")
+            await cluster.run("members", "replace", "n1", "--wait", "0s", at=["n2"])
         await cluster.until_status(1, "the snapshot does not fit")
         await cluster.succeeds("jobs", "purge", "t", "--yes", at=["n2"])
         await cluster.until_ready()

@@ -121,11 +121,10 @@ def test_data_leaves_room_for_the_snapshots_after_the_next_one(
     ("free_mb", "snapshot_mb", "state_mb", "is_written"),
     [
         (70, 190, 0, True),
-        (300, 320, 200, True),
+        (265, 255, 200, True),
         (70, 1, 0, False),
         (500, 190, 0, False),
-        # A backlog that drains would otherwise cause one snapshot after another.
-        (300, 320, 290, False),
+        (300, 320, 320, False),
     ],
 )
 def test_a_full_disk_gets_the_space_of_deleted_jobs_back(

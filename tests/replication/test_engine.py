@@ -14,6 +14,7 @@ import random
 from collections.abc import Callable, Iterator
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 
 from coterie.api.schema.levels import LevelNotSupported
@@ -1369,17 +1370,25 @@ def test_the_log_stops_waiting_for_a_restart_when_it_has_no_memory(make: Make) -
 
 
 def delay_snapshot(group: Group) -> Rule:
-    """Let b respond to heartbeats, but get no chunks."""
+    """Let b confirm the first chunk. Then let it respond to heartbeats, but get no more chunks."""
+    group.until(lambda: any(p.message.offset for p in group.sent_by("b", SnapshotResponse)))
     return group.drop(lambda p: carries(Snapshot, target="b")(p) and bool(p.message.data))
 
 
-@pytest.mark.parametrize(("is_slow", "share"), [(False, 1), (True, 2)])
-def test_the_memory_of_the_log_is_limited(make: Make, is_slow: bool, share: int) -> None:
-    """A follower that responds may double it."""
-    group = make(settings=EngineSettings(snapshot_bytes=5_000))
+@pytest.mark.parametrize(("follower", "share"), [("fast", 1), ("slow", 2), ("without room", 1)])
+def test_the_memory_of_the_log_is_limited(
+    make: Make, monkeypatch: pytest.MonkeyPatch, follower: str, share: int
+) -> None:
+    """A follower that responds may double it, unless it refuses the snapshot."""
+    settings = EngineSettings(
+        snapshot_bytes=5_000, snapshot_chunk_bytes=100, snapshot_window_bytes=300
+    )
+    group = make(settings=settings)
     far_behind(group)
-    if is_slow:
+    if follower == "slow":
         delay_snapshot(group)
+    elif follower == "without room":
+        monkeypatch.setattr(group.disk("b"), "free_bytes", lambda: 0)
     group.run(1.0)
     sizes = []
     for payload in numbered(70, "q"):
@@ -1387,6 +1396,20 @@ def test_the_memory_of_the_log_is_limited(make: Make, is_slow: bool, share: int)
         group.run(0.03)
         sizes.append(group.engine("a").journal.memory_bytes)
     assert max(sizes) == pytest.approx(share * 5_000, abs=500)
+
+
+def test_the_snapshot_of_a_removed_member_is_deleted(make: Make) -> None:
+    """The leader has kept the file for a transfer that will never end."""
+    group = make(settings=SMALL)
+    far_behind(group)
+    delay_snapshot(group)
+    leader = group.engine("a")
+    assert leader.members is not None
+    others = {name: one for name, one in leader.members.nodes.items() if name != "b"}
+    leader.change_members(msgspec.structs.replace(leader.members, nodes=others), lambda _: None)
+    group.crash("b")
+    group.commit(*numbered(3 * SMALL.snapshot_entries, "q"))
+    assert sum(name.endswith(".snap") for name in group.disk("a").names()) == 1
 
 
 def test_a_slow_follower_needs_one_snapshot_while_the_log_has_memory(make: Make) -> None:
@@ -1420,8 +1443,6 @@ def test_the_log_waits_longer_for_a_large_snapshot(
     group.propose("a", *numbered(20, "p" * 500))
     group.until(lambda: group.engine("a").first_index > 15)
     group.heal()
-    # Until the follower has confirmed a chunk, the leader can change to a newer snapshot.
-    group.until(lambda: any(p.message.offset for p in group.sent_by("b", SnapshotResponse)))
     delay = delay_snapshot(group)
     group.until(lambda: delay.caught)
     for payload in numbered(20, "q" * 500):

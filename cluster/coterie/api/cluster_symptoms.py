@@ -15,6 +15,7 @@ from coterie.api.conditions import Symptom, command, reaches
 from coterie.api.schema.durations import roughly
 
 START_NODES: Final = "start the nodes that are down, and check their logs"
+CANNOT_INSTALL: Final = "cannot install the snapshot of the leader"
 _NEW_CERTIFICATE: Final = "replace the files; running nodes load them within seconds"
 _DISK_FULL_BYTES: Final = 1 << 20
 _VOTERS_MIN: Final = 3
@@ -165,6 +166,11 @@ def _absence(node: NodeView, view: ClusterView) -> Iterator[Symptom]:
         if why := view.refusals.get(node.id):
             text, advice = f"{text}: {why}", "check its address, settings and data folder"
         yield Symptom("node_unreachable", node.id, text, advice)
+    elif CANNOT_INSTALL in (node.why_not_ready or ""):
+        # Also for a joining node, because waiting does not help.
+        text = f"{node.id} is not ready: {node.why_not_ready}"
+        advice = "check its disk; if it is too full, free some space, or delete jobs"
+        yield Symptom("node_not_ready", node.id, text, advice)
     elif node.why_not_ready and view.leader and node.member != "joining" and not node.diverged:
         text = f"{node.id} is not ready: {node.why_not_ready}"
         advice = "wait before you stop another node; if this does not end, see its log"

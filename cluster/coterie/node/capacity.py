@@ -52,9 +52,6 @@ _RESIDENT_MAX = 1.9
 _DISK_SHARE_MAX = 0.8
 """Data is refused while the log and the next snapshot need more than this share of the free disk space."""
 
-_SHRINK_FACTOR = 1.25
-"""A snapshot is replaced early only if it is this much larger than the state. So a backlog that drains causes only a few."""
-
 
 def quota_of(memory_max: int, snapshot_bytes: int) -> int:
     """Return the bytes that a node has for the state, given these settings; 0 if there is no limit."""
@@ -113,7 +110,7 @@ class Capacity:
         too_small: nodes that would make the cluster refuse new data if they became voters.
         promotable: the other nodes that have loaded the state.
         quota: bytes for the state; 0 if no voter has a limit.
-        needs_smaller_snapshot: much of this node's snapshot is deleted data, and a disk is too full for that.
+        needs_smaller_snapshot: this node's snapshot is larger than the state, and a disk is too full for that.
     """
 
     def __init__(self, settings: NodeSettings, machine: Callable[[], Machine]) -> None:
@@ -249,7 +246,7 @@ class Capacity:
         """
         own = reports[self._settings.node].disk
         size = (own and own.snapshot_bytes) or 0
-        return size > _SHRINK_FACTOR * state_bytes + JOURNAL_ROOM_BYTES and not all(
+        return size > state_bytes + JOURNAL_ROOM_BYTES and not all(
             self._fits(size, report.disk) for report in reports.values() if report.disk
         )
 

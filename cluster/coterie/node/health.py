@@ -9,7 +9,7 @@ from dataclasses import replace
 from statistics import median
 
 from coterie import errors
-from coterie.api.cluster_symptoms import ROUND_TRIP_MS_MAX
+from coterie.api.cluster_symptoms import CANNOT_INSTALL, ROUND_TRIP_MS_MAX
 from coterie.api.conditions import CONDITIONS, reaches
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command
@@ -369,12 +369,13 @@ class Health:
         if self._is_stalled(now):
             stalled_ms = int((now - self.round_at) * 1000)
             return f"stopped for {stalled_ms} ms, in a wait for its disk or for CPU time"
+        # A new node learns only from this snapshot that it is a member.
+        if engine.leader is not None and engine.install_error is not None:
+            return f"{CANNOT_INSTALL}: {engine.install_error}"
         if not self._replica.is_member or (engine.leader is None and self._admission.refused_by):
             return self._why_not_a_member(now)
         if engine.leader is None:
             return "no leader"
-        if engine.install_error is not None:
-            return f"cannot install the snapshot of the leader: {engine.install_error}"
         if self._is_replaying():
             return f"replaying its log: {engine.backlog()} entries left"
         if engine.is_leader and not engine.is_settled_leader:

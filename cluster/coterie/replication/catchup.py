@@ -165,14 +165,18 @@ class CatchUp(EngineBase):
     def _has_follower_before(self, index: int) -> bool:
         """Return whether a follower that catches up still lacks an entry, and would need another snapshot."""
         since, matched = self._now() - _SILENCE_S_MAX, self._SyncObj__raftMatchIndex
+        # A follower whose disk is too full may refuse for days. It gets the newest snapshot, so it needs no older entry.
+        refusing = {name for name, one in self._leading.snapshots.items() if one.is_refused}
         # A follower that restarts to load its snapshot is disconnected, and then needs the entries after it.
         return any(
             matched.get(self._peer(name), sent) < sent and self.first_index <= sent < index
             for name, sent in self._leading.sent_snapshots.items()
+            if name not in refusing
         ) or any(
             self._leading.responded_at.get(peer.id, since) > since
             and matched.get(peer, index) < index
             for peer in self._SyncObj__connectedNodes
+            if peer.id not in refusing
         )
 
     def dump_succeeded(self) -> None:
@@ -192,7 +196,7 @@ class CatchUp(EngineBase):
         """Return the next chunk for `peer` in the library's format; None to wait."""
         transfer, latest = self._leading.snapshots.get(peer.id), self.snapshots.latest
         # The follower may have refused the snapshot because its disk is full. A newer one can be smaller.
-        if transfer and transfer.is_probing and not transfer.asked and transfer.head != latest:
+        if transfer and transfer.is_refused and transfer.head != latest:
             self.forget_transfer(peer)
             transfer = None
         if transfer is None:
@@ -218,6 +222,12 @@ class CatchUp(EngineBase):
         transfer = self._leading.snapshots.pop(peer.id, None)
         if transfer is not None:
             self.snapshots.release(transfer.head)
+
+    def _follow_members(self) -> None:
+        super()._follow_members()
+        # The library ends only the transfers to members. That to a removed node would keep its file on the disk.
+        for name in self._leading.snapshots.keys() - self._followed.keys():
+            self.forget_transfer(self._peer(name))
 
     def _send_snapshot(
         self, peer: Peer, chunk: tuple[SnapshotHead, int, bool, bytes] | None

@@ -283,6 +283,11 @@ class SnapshotTransfer:
     sent_beat: int = 0
     is_probing: bool = False
 
+    @property
+    def is_refused(self) -> bool:
+        """Whether the follower responds, but has not taken the first chunk."""
+        return self.is_probing and not self.asked
+
     def next_offset(self, window_bytes: int) -> int | None:
         """Return the offset of the next chunk; None if the window is full or everything is sent."""
         window_bytes = 1 if self.is_probing else window_bytes

@@ -9,6 +9,7 @@ from typing import Final
 
 import click
 
+from coterie.api.cluster_symptoms import CANNOT_INSTALL
 from coterie.cli.admin.status import best_of, check_one_cluster, request_states
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
@@ -312,6 +313,8 @@ def _progress(state: ClusterView, node: NodeView, *, is_new: bool) -> str:
             f"--cluster {state.cluster} --node {node.id} --data DIR --secret-file FILE "
             f"--http {host}:PORT --listen {node.address} --peers {peers}"
         )
+    if CANNOT_INSTALL in (node.why_not_ready or ""):
+        return f"{node.id} {CANNOT_INSTALL}; coterie status shows why"
     if node.member == "joining" and node.applied >= state.commit:
         return f"{node.id} has the log; waiting for its promotion to voter"
     # In steps of ten percent.
