@@ -104,6 +104,19 @@ def test_a_backlog_beside_a_snapshot_in_progress(
             nodes.answer(nodes.submit("c", command))
 
 
+@pytest.mark.parametrize("log_mb", [0, 64, 100])
+def test_a_steady_backlog_is_accepted_however_full_the_log_is(
+    make: Make, monkeypatch: pytest.MonkeyPatch, log_mb: int
+) -> None:
+    """Its bodies use 36 % of the disk, and it counts as a little more. The next snapshot frees the log."""
+    nodes = make()
+    nodes.elect()
+    monkeypatch.setattr(Machine, "bytes_max", 400 * MB)
+    nodes.storage["b"] = Storage(1_024 * MB, (1_024 - 370 - log_mb) * MB, log_mb * MB, 370 * MB, 0)
+    nodes.run(2.0)
+    nodes.answer(nodes.submit("c", PUT))
+
+
 def test_data_leaves_room_for_the_snapshots_after_the_next_one(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -341,7 +354,7 @@ def test_the_limit_rises_on_an_idle_follower_that_has_not_met_the_absent_voter(m
 
 
 def test_the_limit_stays_while_the_smallest_voter_is_replaced(make: Make) -> None:
-    """Until its new data folder has the log, it is no voter. Meanwhile, the state must not outgrow it."""
+    """Until its new data folder has the log, it is not a voter. Meanwhile, the state must not outgrow it."""
     nodes = with_small_voter_away(make)
     change(nodes, "replace", "c")
     nodes.run(2.0)

@@ -285,9 +285,13 @@ class Capacity:
         return Space.NONE if self._fits(for_snapshot, disk) else Space.SNAPSHOT
 
     def _fits(self, snapshot_bytes: int, disk: Storage) -> bool:
-        """Return whether a disk has room for another snapshot of this size, and for a whole log."""
-        needed = snapshot_bytes + self._log_bytes + JOURNAL_ROOM_BYTES
-        return needed <= _DISK_SHARE_MAX * _available(disk)
+        """Return whether a disk has room for the next two snapshots of this size, each with the log before it."""
+        available, needed = _available(disk), snapshot_bytes + JOURNAL_ROOM_BYTES
+        if needed + max(0, self._log_bytes - disk.log_bytes) > _DISK_SHARE_MAX * available:
+            return False
+        # The first one replaces the present snapshot and the log. If the state has grown, that leaves less space.
+        available += (disk.snapshot_bytes or 0) + disk.log_bytes - snapshot_bytes
+        return needed + self._log_bytes <= _DISK_SHARE_MAX * available
 
 
 def _available(disk: Storage) -> int:

@@ -101,13 +101,14 @@ async def backlog_on_small_disk(drill: Drill) -> None:
         drill.require("contains", written >= 3, f"{name} has written only {written} snapshots")
 
         drill.require_no_failed_calls()
+        failed_calls = sum(drill.app.errors.values())
 
         # Now each put adds a job, until the jobs of the shop are refused too. Its locks must go on.
         with contextlib.suppress(DiskFull):
             for added in itertools.count(jobs):
                 await put(added)
         drill.figures.append(
-            f"Beside {written} snapshots, no call failed. New data was refused at {added * len(body) / size:.0%} of the disk."
+            f"Beside {written} snapshots, {failed_calls} calls failed. New data was refused at {added * len(body) / size:.0%} of the disk."
         )
         growing = drill.app.spawn(_keep_trying(put, added))
         await drill.notice("cluster_full", "new data is refused", f"node {name}", "larger disk")
