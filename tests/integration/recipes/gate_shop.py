@@ -53,7 +53,8 @@ _paid: set[str] = set()
 
 def log_requests(respond: Callable[[Any], Any]) -> Callable[[Any], Any]:
     def logged(request: Any) -> Any:
-        print("request:", json.dumps([request.path, request.COOKIES]), flush=True)
+        # As one text, because the parts of a `print` can mix with those of another thread.
+        print(f"request: {json.dumps([request.path, request.COOKIES])}\n", end="", flush=True)
         return respond(request)
 
     return logged
