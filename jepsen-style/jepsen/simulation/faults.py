@@ -455,7 +455,11 @@ def one_way(world: World, rng: random.Random) -> Nemesis:
 def away(world: World, rng: random.Random) -> Nemesis:
     """Disconnect a follower, and let it catch up afterwards."""
     leader = world.leader()
-    if leader is None:
+    if leader is None or leader.replica is None:
+        return
+    # The previous follower may still have to restart for a snapshot. Without both, there would be no majority.
+    replicas = [host.replica for host in world.hosts.values()]
+    if any(one is None or one.applied_index < leader.replica.log[0][1] for one in replicas):
         return
     gone = rng.choice([name for name in world.names if name != leader.name])
     cuts = [(a, b) for a, b in _pairs(world) if gone in (a, b)]
