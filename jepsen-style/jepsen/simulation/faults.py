@@ -457,7 +457,8 @@ def away(world: World, rng: random.Random) -> Nemesis:
     leader = world.leader()
     if leader is None or leader.replica is None:
         return
-    # The previous follower may still have to restart for a snapshot. Without both, there would be no majority.
+    # A follower that was disconnected earlier may still have to restart to load a snapshot.
+    # If another one is disconnected meanwhile, the leader loses its majority.
     replicas = [host.replica for host in world.hosts.values()]
     if any(one is None or one.applied_index < leader.replica.log[0][1] for one in replicas):
         return
