@@ -10,7 +10,7 @@ the cluster limits, there are `MANY`.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import count, islice, repeat
 from typing import Any, TypeAlias
@@ -441,6 +441,40 @@ def a_pause_ends_for_all_workers(s: State) -> None:
     s.wait("reservations time out", HOUR)
     s.send([jobs.RetryJobs("t")] * 10)
     s.send(repeat(jobs.RetryJobs("t", ids=tuple(range(1, total))[-limits.JOB_IDS_MAX :])), "by id")
+
+
+def _puts(singles: Iterable[jobs.PutJob], most: int) -> Iterator[jobs.PutJobs]:
+    """Yield commands with this many of the puts each, in which no job shares its options."""
+    rest = iter(singles)
+    while some := [*islice(rest, most)]:
+        options = [
+            jobs.JobOptions(*map(partial(getattr, one), jobs.JobOptions.__struct_fields__))
+            for one in some
+        ]
+        new = [jobs.NewJob(at, one.body, False, one.key, one.at_ms) for at, one in enumerate(some)]
+        yield jobs.PutJobs("t", tuple(options), tuple(new))
+
+
+@case(jobs.PutJobs)
+def puts_of_many_jobs(s: State) -> None:
+    most, numbers = len(s.range(limits.JOBS_PER_PUT_MAX)), count()
+    plain = (jobs.JobOptions(),)
+    s.build(map(_job, islice(numbers, len(s.range(MANY)))))
+    s.send(_puts((_job(at, replace=True) for at in count()), most), "that replace others")
+    s.send(_puts(map(_job, numbers), most), "with groups")
+    with mock.patch.object(limits, "UNPACKED_JOBS_MAX", 0):
+        s.send(
+            repeat(jobs.PutJobs("plain", plain, (jobs.NewJob(0, b""),) * most)), "without options"
+        )
+        dated = (_job(at, is_packed=True, at_ms=LONG - at * 7 % 1_000) for at in numbers)
+        s.send(_puts(dated, most), "with keys, dates and names")
+        for note in "with keys and dates", "with keys and earlier dates", "whose keys are taken":
+            prefix = "a" if note == "with keys and dates" else "b"
+            new = (jobs.NewJob(0, b"", False, f"{prefix}{at}", LONG - at) for at in range(most))
+            s.send([jobs.PutJobs("t", plain, tuple(new))], note)
+        # Each job with a group ends a run of plain ones.
+        mixed = (jobs.NewJob(at % 2, b"", False, f"m{at}", LONG - at) for at in range(most))
+        s.send([jobs.PutJobs("t", (*plain, jobs.JobOptions(group="g")), tuple(mixed))], "mixed")
 
 
 @case(jobs.DeleteJobs)

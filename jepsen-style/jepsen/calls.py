@@ -72,6 +72,7 @@ ROUTES: Final[Mapping[str, Route]] = {
     "room.status": _read("rooms/{key}/status"),
     "room.read": _read("rooms/{key}"),
     "job.put": Route("POST", "tubes/{key}/jobs"),
+    "job.put_many": Route("POST", "tubes/{key}/jobs/put"),
     "job.reserve": Route("POST", "tubes/{key}/reserve"),
     "job.touch": Route("POST", "jobs/{job}/touch"),
     "job.release": Route("POST", "jobs/{job}/release"),

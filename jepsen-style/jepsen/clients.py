@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
@@ -314,6 +314,40 @@ class Client:
                 result["attempts"] = attempts
         self._end(kind, f, key, result, error=reply.error)
         return reply
+
+    async def do_many(
+        self,
+        f: str,
+        key: str,
+        values: Sequence[Mapping[str, Any]],
+        ask: Ask,
+        *,
+        retry_s: float = 0.0,
+    ) -> list[Any]:
+        """Perform one request whose response has `answers`, and record an operation for each of its parts.
+
+        Returns:
+            the responses to the parts that have succeeded.
+        """
+        recorder, self.node = self.arena.recorder, self.pick()
+        processes = [recorder.process() for _ in values]
+        for process, value in zip(processes, values, strict=True):
+            recorder.note(process, Type.INVOKE, f, key, value, node=self.node)
+        ends: list[tuple[Type, Any, str]] = [(Type.INFO, None, "hung_up")] * len(values)
+        try:
+            reply, _ = await self._attempts(ask, retry_s, TIMEOUT_S)
+            ends = [(reply.outcome, None, reply.error)] * len(values)
+            if reply.is_ok:
+                ends = [
+                    (Type.OK, one["body"] | {"index": reply.index}, "")
+                    if one["status"] < 300
+                    else (Type.FAIL, one["body"], one["body"]["code"])
+                    for one in reply.body["answers"]
+                ]
+        finally:
+            for process, (kind, result, error) in zip(processes, ends, strict=True):
+                recorder.note(process, kind, f, key, result, node=self.node, error=error)
+        return [result for kind, result, _ in ends if kind is Type.OK]
 
     async def pages(
         self, f: str, key: str, asks: Iterable[Ask], member: str, *, retry_s: float = 0.0

@@ -348,6 +348,17 @@ _JOBS: Final = (
         201,
     ),
     ExampleRequest("cancel a job by key", "DELETE /v1/tubes/mail/jobs?key=import%207"),
+    ExampleRequest(
+        "put several jobs, two of which have the same key",
+        "POST /v1/tubes/mail/jobs/put",
+        {
+            "jobs": [
+                {"body": {"user": 7}, "key": "7", "delay": "1h"},
+                {"body": {"user": 7}, "key": "7"},
+                {"body": "eve"},
+            ]
+        },
+    ),
     ExampleRequest("delete all jobs of a tube", "POST /v1/tubes/mail/purge"),
     ExampleRequest("pause a tube", "PUT /v1/tubes/mail/pause", {"for": "10s"}),
     ExampleRequest(

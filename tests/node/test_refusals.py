@@ -13,8 +13,8 @@ from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.cluster import LIMITS_REACHED_MAX
 from coterie.api.cluster_symptoms import symptoms_of
-from coterie.api.jobs import PutJob
-from coterie.api.schema.base import Command
+from coterie.api.jobs import JobOptions, JobPut, JobsPut, NewJob, PutJob, PutJobs
+from coterie.api.schema.base import Command, MemoryUsed
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.sessions import OpenSession
 from coterie.gateway.routes.cluster import cluster_view
@@ -25,6 +25,7 @@ from coterie.shares import EVERYBODY, FairQuota, stranger
 from tests.node.nodes import Make, Nodes
 
 PUT = PutJob("mail", b"x")
+PUTS = PutJobs("mail", (JobOptions(),), (NewJob(0, b"x"),) * 2)
 
 
 def problems(nodes: Nodes) -> list[str]:
@@ -34,7 +35,8 @@ def problems(nodes: Nodes) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "command", [PUT, Batch((SetSemaphore("s", 1), PUT)), Batch((PUT,), atomic=True)]
+    "command",
+    [PUT, Batch((SetSemaphore("s", 1), PUT)), Batch((PUT,), atomic=True), PUTS, Batch((PUTS,))],
 )
 def test_a_limit_of_the_cluster_is_announced_and_then_reported_for_a_minute(
     make: Make, monkeypatch: pytest.MonkeyPatch, command: Command
@@ -107,6 +109,23 @@ def test_a_refusal_before_the_log_is_reported(make: Make) -> None:
             ask = nodes.submit("b", OpenSession("s", 600_000, meta=bytes(16_000)))
             nodes.until(lambda ask=ask: ask.is_over)  # type: ignore[misc]
     assert any("the limit of memory for sessions and locks has" in one for one in problems(nodes))
+
+
+def test_the_jobs_that_fit_are_stored_and_the_others_are_reported(make: Make) -> None:
+    nodes = make(memory_max=90 << 20)
+    nodes.elect("a")
+    large = PutJobs("mail", PUTS.options, (NewJob(0, bytes(10_000)),) * 100)
+    outcomes: list[object] = []
+    while MemoryUsed() not in outcomes:
+        outcome = nodes.answer(nodes.submit("b", large))
+        assert type(outcome) is JobsPut
+        outcomes = [*outcome.of_valid_jobs()]
+    assert type(outcomes[0]) is JobPut
+    assert [(one.what, one.count) for one in nodes["b"].refusals.reached()] == [("memory", 1)]
+    assert problems(nodes)[0].startswith("cluster_full: new data is refused")
+    # No job of it fits, so it stays out of the log.
+    with pytest.raises(errors.MemoryFull, match="mail"):
+        nodes.submit("b", large)
 
 
 def test_strangers_do_not_count_and_objects_cannot_hide_the_cluster() -> None:

@@ -1349,6 +1349,23 @@ func (o ListJobs) Request() (Request, *JobPage) {
 	return Request{Method: "GET", Path: "/v1/tubes/{tube}/jobs", Operation: "listJobs"}.with(param{"tube", o.Tube}, param{"id", o.ID}, param{"key", o.Key}, param{"state", o.State}, param{"name", o.Name}, param{"error", o.Error}, param{"search", o.Search}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(JobPage)
 }
 
+// PutJobs is the operation POST /v1/tubes/{tube}/jobs/put. Put several jobs into a tube, in their
+// order.
+//
+// A job that is invalid or refused does not affect the others. After the first 100, the remaining jobs
+// can get `too_much_work`; send those again in another request.
+type PutJobs struct {
+	Tube string `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string       `json:"-"`
+	Jobs           []PutJobBody `json:"jobs"`
+}
+
+// Request implements [Operation].
+func (o PutJobs) Request() (Request, *BatchDone) {
+	return Request{Method: "POST", Path: "/v1/tubes/{tube}/jobs/put", Operation: "putJobs", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(BatchDone)
+}
+
 // ReserveJobs is the operation POST /v1/tubes/{tube}/reserve. Reserve ready jobs of a tube, or wait
 // for one; the list is empty if there is none.
 //
@@ -3784,6 +3801,48 @@ type PrincipalView struct {
 	Rights      []string `json:"rights"`
 	ExpiresMs   *int64   `json:"expires_ms"`
 	ExpiresSoon bool     `json:"expires_soon"`
+}
+
+// PutJobBody is a schema of the API. Put a job into the tube, ready immediately, after a `delay`, or
+// `at` a time.
+//
+// `ttr`: how long a reservation lasts, at least 1s (0 means 1s). `key`: refused while the tube has
+// another job with this key.
+type PutJobBody struct {
+	// text, {"base64": "…"} for bytes (in CBOR also a byte string), or other JSON
+	Body any `json:"body"`
+	// smaller numbers are served first
+	Priority int64 `json:"priority,omitzero"`
+	// time until the job is ready; default: 0s
+	Delay time.Duration `json:"delay,omitzero"`
+	// how long a reservation lasts; default: 60s
+	TTR time.Duration `json:"ttr,omitzero"`
+	// 1..200 bytes of UTF-8 without control characters
+	Key string `json:"key,omitzero"`
+	// time at which the job is ready, with its zone: "2026-03-01T08:00:00Z"
+	At time.Time `json:"at,omitzero"`
+	// such as a tenant or an account; the groups of a tube take turns
+	Group string `json:"group,omitzero"`
+	// how long the job stays after it is done or cancelled; default: as its tube
+	Keep *time.Duration `json:"keep,omitzero"`
+	// cancel the job that has the key, or else the newest failed job that had it; a reserved job continues
+	// without the key
+	Replace bool `json:"replace,omitzero"`
+	// what the job does, such as a function; lists show it and filter by it
+	Name  string     `json:"name,omitzero"`
+	Retry *RetryRule `json:"retry,omitzero"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o PutJobBody) MarshalJSON() ([]byte, error) {
+	type plain PutJobBody
+	return json.Marshal(struct {
+		plain
+		Body  payload   `json:"body"`
+		Delay duration  `json:"delay,omitzero"`
+		TTR   duration  `json:"ttr,omitzero"`
+		Keep  *duration `json:"keep,omitzero"`
+	}{plain(o), payload{o.Body}, duration(o.Delay), duration(o.TTR), (*duration)(o.Keep)})
 }
 
 // QueueFull is a schema of the API. A limit of the cluster is reached.

@@ -79,6 +79,10 @@ class Batch(Command, frozen=True, tag=150):
         return all(command.renews for command in self.commands)
 
     @property
+    def is_divisible(self) -> bool:  # type: ignore[override]  # it depends on a field
+        return not self.atomic
+
+    @property
     def size(self) -> int:  # type: ignore[override]  # that of its commands
         return sum(command.size for command in self.commands)
 

@@ -15,6 +15,7 @@ from coterie import errors
 from coterie.api.batch import Batch, Batched, BatchRefused
 from coterie.api.cluster import LIMITS_REACHED_MAX, LimitReached
 from coterie.api.contract import OUTCOMES
+from coterie.api.jobs import JobsPut
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.problems import KINDS
 from coterie.api.schema.base import (
@@ -41,7 +42,7 @@ CODES: Final = frozenset(
 
 _REFUSALS: Final = frozenset(kind for kind in OUTCOMES if getattr(kind, "code", "") in CODES)
 
-WATCHED: Final = _REFUSALS | {Batched, BatchRefused}
+WATCHED: Final = _REFUSALS | {Batched, BatchRefused, JobsPut}
 """The types of outcomes that `RecentRefusals.add_outcome` has to see."""
 
 
@@ -81,7 +82,7 @@ class RecentRefusals:
         return tuple(sorted(found, key=lambda one: one.kind != "cluster")[:LIMITS_REACHED_MAX])
 
     def add_outcome(self, outcome: Outcome, command: Callable[[], Command], principal: str) -> None:
-        """Count an outcome if a limit has refused its command, or a command of its batch.
+        """Count an outcome if a limit has refused its command, or a part of it.
 
         Args:
             command: decodes the command, which most outcomes do not need.
@@ -154,9 +155,14 @@ _OF_PRINCIPALS: Final = {
 
 
 def _first_refusal(outcome: Outcome) -> tuple[int | None, Outcome]:
-    """Return the first refusal for capacity in a batch, with its position; or else the outcome itself."""
+    """Return the first refusal for capacity inside an outcome, with its position in a batch; or else the outcome itself."""
     if type(outcome) is BatchRefused:
         return outcome.at, outcome.refusal
-    if type(outcome) is Batched and not _REFUSALS.isdisjoint(map(type, outcome.outcomes)):
-        return next(one for one in enumerate(outcome.outcomes) if type(one[1]) in _REFUSALS)
+    if type(outcome) is JobsPut:
+        refusals = (run.first for run in outcome.runs if type(run.first) in _REFUSALS)
+        return None, next(refusals, outcome)
+    if type(outcome) is Batched and not WATCHED.isdisjoint(map(type, outcome.outcomes)):
+        for at, one in enumerate(outcome.outcomes):
+            if type(refusal := _first_refusal(one)[1]) in _REFUSALS:
+                return at, refusal
     return None, outcome

@@ -1,4 +1,4 @@
-"""Jobs that are put with or without a delay, reserved, finished, released, given up and cancelled.
+"""Jobs that are put alone or together, with or without a delay, reserved, finished, released, given up and cancelled.
 
 Every body is unique, so a job can be identified even if the response to its put was lost. Workers
 fail in two ways: by disconnecting, and by not responding.
@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterable, Sequence
+from itertools import count
 from typing import Any, Final
 from urllib.parse import quote
 
 from jepsen.arena import Arena
-from jepsen.calls import call
+from jepsen.calls import call, request
 from jepsen.checkers.durability import Durability
 from jepsen.checkers.jobs import Jobs as JobsChecker
 from jepsen.checkers.linear import LinearJobs
@@ -74,21 +75,31 @@ class Jobs(Workload):
         return [self.unique(arena, number) for number in range(self.count)]
 
     async def _produce(self, client: Client, retry_s: float) -> None:
-        rng, number = client.rng, 0
-        while await self.pause(client):
-            number += 1
-            tube = rng.choice(self._tubes(client.arena))
-            fields: dict[str, Any] = {
-                "body": f"{client.name}-{number}",
+        rng, numbers = client.rng, count(1)
+
+        def some_job() -> dict[str, Any]:
+            job: dict[str, Any] = {
+                "body": f"{client.name}-{next(numbers)}",
                 "ttr_ms": rng.choice(TTRS_MS),
             }
             if rng.random() < 0.3:
-                fields["delay_ms"] = rng.randrange(200, 1_500)
+                job["delay_ms"] = rng.randrange(200, 1_500)
             if rng.random() < 0.2:
-                fields["priority"] = rng.randrange(5)
-            reply = await call(client, "job.put", tube, retry_s=retry_s, **fields)
-            if reply.is_ok:
-                self._put.append((tube, reply.body["job"]))
+                job["priority"] = rng.randrange(5)
+            return job
+
+        while await self.pause(client):
+            tube = rng.choice(self._tubes(client.arena))
+            if rng.random() < 0.75:
+                reply = await call(client, "job.put", tube, retry_s=retry_s, **some_job())
+                puts = [reply.body] if reply.is_ok else []
+            else:
+                jobs = [some_job() for _ in range(rng.randint(1, 4))]
+                if rng.random() < 0.3:
+                    rng.choice(jobs)["priority"] = "invalid"
+                ask = request("job.put_many", tube, {"jobs": jobs}, request_id=client.new_key())
+                puts = await client.do_many("job.put", tube, jobs, ask, retry_s=retry_s)
+            self._put += [(tube, put["job"]) for put in puts]
 
     async def _work(self, client: Client, kept: KeptSession | None) -> None:
         rng = client.rng

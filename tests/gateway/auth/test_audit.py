@@ -61,7 +61,14 @@ async def test_a_line_has_the_ids_of_jobs_but_no_bodies(
     [job] = (await root.call("POST /v1/tubes/t/reserve", {})).body["jobs"]
     held = {"job": job["job"], "token": job["token"]}
     await root.call("POST /v1/tubes/t/jobs/delete", {"jobs": [held]})
-    schedule, *_, delete = lines.take()
+    await root.call(
+        "POST /v1/tubes/t/jobs/put",
+        {"jobs": [{"body": "private", "name": "n", "key": "k", "replace": True}] * 2},
+    )
+    schedule, *_, delete, puts = lines.take()
+    assert puts["commands"] == [
+        {"command": "PutJobs", "tube": "t", "count": 2, "names": ["n"], "replace": True}
+    ]
     assert schedule["commands"][0]["job"] == {"tube": "t"}
     assert "private" not in str(schedule)
     assert delete["commands"] == [{"command": "DeleteJobs", "tube": "t", "jobs": [job["job"]]}]

@@ -20,7 +20,17 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    Final,
+    NamedTuple,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 
@@ -49,7 +59,13 @@ BODY_BYTES_LIMIT: Final = 1024 * 1024
 
 
 class Body(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
-    """Base of all request bodies. An unknown field is an error."""
+    """Base of all request bodies. An unknown field is an error.
+
+    Attributes:
+        independent: its only field, if that is a list in which an invalid item does not make the request invalid.
+    """
+
+    independent: ClassVar[str] = ""
 
 
 class Nothing(Body, frozen=True):

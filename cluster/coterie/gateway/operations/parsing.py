@@ -9,7 +9,8 @@ import math
 import re
 from collections.abc import Collection, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, Generic, TypeVar, cast
+from functools import cached_property
+from typing import Annotated, Any, Final, Generic, TypeVar, cast, get_args, get_type_hints
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
@@ -22,7 +23,7 @@ from coterie.api.limits import (
     WALL_MS_MAX,
 )
 from coterie.api.schema import durations
-from coterie.api.schema.operations import Query
+from coterie.api.schema.operations import Body, Query
 from coterie.gateway.credentials.principals import ANYBODY, Principal
 from coterie.gateway.operations import as_sent
 from coterie.gateway.replies import JSON, Problem
@@ -64,8 +65,6 @@ class ParsedRequest(msgspec.Struct, frozen=True, gc=False):
 
 class BodyReader(Generic[B]):
     """Parses the bodies of a route. `query` has the names of its query parameters, for error messages."""
-
-    __slots__ = ("_decoder", "_kind", "_members", "_query")
 
     def __init__(self, kind: type[B], query: Collection[str] = ()):
         self._query = query
@@ -140,9 +139,14 @@ class BodyReader(Generic[B]):
             return bad_request(field.strip(".") or "body", _plain(what))
         return bad_request("body", _plain(text))
 
+    @cached_property
+    def _schemas(self) -> tuple[tuple[dict[str, Any], ...], dict[str, Any]]:
+        """The schema of the body, and its parts. One request can have a thousand invalid items that need them."""
+        return msgspec.json.schema_components([self._kind], ref_template="{name}")
+
     def _fields_at(self, path: str) -> Iterable[str]:
         """Return the fields of an object in the body, such as the one at `.tasks[0]`."""
-        (schema,), parts = msgspec.json.schema_components([self._kind], ref_template="{name}")
+        (schema,), parts = self._schemas
         try:
             for step in re.finditer(r"\.(\w+)|\[", path):
                 name = step[1]
@@ -156,7 +160,7 @@ class BodyReader(Generic[B]):
     def _choices(self, field: str) -> list[str]:
         """Return the valid values of a field. Its name has one meaning in the whole body."""
         name = field.rpartition(".")[2]
-        _, parts = msgspec.json.schema_components([self._kind])
+        _, parts = self._schemas
         kinds = [part["properties"][name] for part in parts.values() if name in part["properties"]]
         return [
             value
@@ -164,6 +168,41 @@ class BodyReader(Generic[B]):
             for each in kind.get("anyOf", [kind])
             for value in each.get("enum", ())
         ]
+
+
+class ListReader(BodyReader[B]):
+    """Parses a body with a list of independent items. In the place of an invalid item, the list has its `Problem`."""
+
+    def __init__(self, kind: type[B], member: str):
+        super().__init__(kind)
+        items, length = get_args(get_type_hints(kind, include_extras=True)[member])
+        field: Any = member, Annotated[list[Any], length]
+        self._unchecked = BodyReader[Any](
+            msgspec.defstruct("Unchecked", [field], bases=(Body,), frozen=True)
+        )
+        self._item = BodyReader[Any](*get_args(items))
+
+    def read(self, data: bytes, content_type: str | None) -> B:
+        try:
+            return super().read(data, content_type)
+        except Problem:
+            return self._check_each(self._unchecked.read(data, content_type))
+
+    def convert(self, value: object) -> B:
+        try:
+            return super().convert(value)
+        except Problem:
+            return self._check_each(self._unchecked.convert(value))
+
+    def _check_each(self, unchecked: Body) -> B:
+        (items,), checked = msgspec.structs.astuple(unchecked), []
+        for item in items:
+            try:
+                checked.append(self._item.convert(item))
+            except Problem as problem:
+                # Without the traceback, whose frames would make a reference cycle with the request.
+                checked.append(Problem(problem.code, problem.detail, problem.reason))
+        return cast("Any", self._kind)(checked)  # type: ignore[no-any-return]  # an instance of the kind
 
 
 def bad_request(field: str, detail: str) -> Problem:
@@ -295,23 +334,23 @@ def wall_ms(value: Any, field: str) -> int:
     Raises:
         Problem: `bad_request` for anything else.
     """
-    shown = json_text(value, field)[:40].decode(errors="replace")
+
+    def invalid(problem: str) -> Problem:
+        shown = json_text(value, field)[:40].decode(errors="replace")
+        return bad_request(field, f"{shown} {problem}")
+
     try:
         if isinstance(value, str) and not _SECONDS.fullmatch(value):
             # A time without a zone cannot be subtracted: TypeError.
-            ms = (datetime.fromisoformat(value) - _EPOCH) // timedelta(milliseconds=1)
-        elif isinstance(value, bool):
+            ms = (datetime.fromisoformat(value) - _EPOCH) // _MILLISECOND
+        elif isinstance(value, bool | bytes):
             raise TypeError
         else:
             ms = round(float(value) * 1_000)
     except (TypeError, ValueError, OverflowError):
-        raise bad_request(
-            field, f'{shown} is not a time with a zone; write it as "2026-03-01T08:00:00Z"'
-        ) from None
+        raise invalid('is not a time with a zone; write it as "2026-03-01T08:00:00Z"') from None
     if not 0 <= ms <= WALL_MS_MAX:
-        raise bad_request(
-            field, f"{shown} is not between 1970 and 9999; a number is seconds since 1970"
-        )
+        raise invalid("is not between 1970 and 9999; a number is seconds since 1970")
     return ms
 
 
@@ -534,6 +573,7 @@ _UNKNOWN = re.compile(
 _MISSING = re.compile(r"Object missing required field `(?P<field>.*?)`(?: - at `\$(?P<at>.*)`)?")
 _AT = re.compile(r"(.*?) - at (?:`key` in )?`\$(.*)`", re.DOTALL)
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_MILLISECOND = timedelta(milliseconds=1)
 _SECONDS = re.compile(r"[0-9]{1,12}(?:\.[0-9]{1,9})?")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _KEY = re.compile(r"[!-~]{1,255}")

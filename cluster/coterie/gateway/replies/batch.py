@@ -1,4 +1,4 @@
-"""The response to a batch, which consists of those to its commands."""
+"""The responses to a batch and to a put of many jobs, which consist of those to their parts."""
 
 from __future__ import annotations
 
@@ -8,8 +8,12 @@ from typing import Final
 import msgspec
 
 from coterie.api.batch import AnyBody, BatchDone, Batched, BatchRefused, BatchResult
+from coterie.api.jobs import JobPut, JobsPut
 from coterie.api.schema.base import Outcome
 from coterie.gateway.replies.base import Problem, Reply, Response
+from coterie.gateway.replies.derived import struct_of
+
+_JOB_PUT: Final = struct_of(JobPut)
 
 
 class BatchRefusedReason(msgspec.Struct, frozen=True):
@@ -36,6 +40,22 @@ def replies(respond: Callable[[Outcome], Response]) -> Mapping[type[Outcome], Re
     def batched(outcome: Batched) -> Response:
         return Response(200, BatchDone([result(single) for single in outcome.outcomes]))
 
+    def jobs_put(outcome: JobsPut) -> Response:
+        answers: list[BatchResult] = []
+        for count, first in map(msgspec.structs.astuple, outcome.runs):
+            if type(first) is JobPut:
+                status, tube, state = first.http_status, first.tube, first.state
+                ids = range(first.job, first.job + count)
+                answers += [BatchResult(status, _JOB_PUT(id, tube, state)) for id in ids]
+            else:
+                answers += [result(first)] * count
+        for one in outcome.invalid:
+            problem = Problem("too_large", one.detail)
+            if one.field is not None:
+                problem = Problem("bad_request", one.detail, {"field": one.field})
+            answers.insert(one.at, BatchResult(problem.status, problem.document()))
+        return Response(200, BatchDone(answers))
+
     def refused(outcome: BatchRefused) -> Response:
         inner = result(outcome.refusal).body
         raise Problem(
@@ -45,7 +65,7 @@ def replies(respond: Callable[[Outcome], Response]) -> Mapping[type[Outcome], Re
             retryable=inner["retryable"],
         )
 
-    return {Batched: batched, BatchRefused: refused}
+    return {Batched: batched, BatchRefused: refused, JobsPut: jobs_put}
 
 
 REASONS: Final[Mapping[str, type[msgspec.Struct]]] = {"batch_refused": BatchRefusedReason}

@@ -25,17 +25,21 @@ from coterie.api.jobs import (
     JobDeleted,
     JobKicked,
     JobMoved,
+    JobOptions,
     JobPut,
     JobsDeleted,
+    JobsPut,
     JobsRetried,
     JobState,
     KeepTubes,
     KickJob,
     KickTube,
+    NewJob,
     OneReserved,
     PauseTube,
     PurgeTube,
     PutJob,
+    PutJobs,
     Rate,
     ReleaseJob,
     Reservation,
@@ -319,7 +323,7 @@ class JobChecker(Checker):
 
     def _scheduled(self, entry: Entry) -> None:
         """Check that a due time of a schedule puts exactly one job, and that nothing else does."""
-        asked = {one.outcome.job for one in entry.fresh if isinstance(one.outcome, JobPut)}
+        asked = {one.job for _, one in _single_outcomes(entry) if isinstance(one, JobPut)}
         nothing = Event("", "", "")
         for before, event in pairwise([nothing, *entry.events, nothing]):
             id = dict(before.more).get("job")
@@ -681,6 +685,32 @@ def _do(client: Client, session: Session | None, put: list[int]) -> Part:
 
 
 def _put(client: Client, put: list[int]) -> Part:
+    is_order = client.rng.random() < 0.35
+    first = _some_put(client, is_order=is_order)
+    if client.rng.random() < 0.7:
+        outcomes = [(yield from client.call(first))]
+    else:
+        others = [_some_put(client, is_order=is_order) for _ in range(client.rng.randrange(4))]
+        outcome = yield from client.call(as_one([first, *others]))
+        outcomes = [*outcome.of_valid_jobs()] if isinstance(outcome, JobsPut) else []
+    put += [one.job for one in outcomes if isinstance(one, JobPut)]
+    del put[:-5]
+
+
+def as_one(puts: list[PutJob]) -> PutJobs:
+    """Return one command for these jobs, in the tube of the first, and without the fields that only fronts set."""
+    own = [
+        JobOptions(*(getattr(one, name) for name in JobOptions.__struct_fields__)) for one in puts
+    ]
+    options = tuple(dict.fromkeys(own))
+    jobs = (
+        NewJob(options.index(its), one.body, one.is_text, one.key, one.at_ms)
+        for one, its in zip(puts, own, strict=True)
+    )
+    return PutJobs(puts[0].tube, options, tuple(jobs))
+
+
+def _some_put(client: Client, *, is_order: bool) -> PutJob:
     rng = client.rng
     command = PutJob(
         rng.choice(TUBES),
@@ -693,7 +723,7 @@ def _put(client: Client, put: list[int]) -> Part:
         in_put_order=rng.random() < 0.2,
         **_when(client),
     )
-    if rng.random() < 0.35:
+    if is_order:
         command = replace(
             command,
             tube=ORDERS,
@@ -703,20 +733,19 @@ def _put(client: Client, put: list[int]) -> Part:
             replace=True,
             retry=rng.choice((None, Retry(1))),
         )
-    outcome = yield from client.call(command)
-    if isinstance(outcome, JobPut):
-        put.append(outcome.job)
-        del put[:-5]
+    return command
 
 
 def _single_outcomes(entry: Entry) -> Iterator[tuple[Command | None, Outcome]]:
-    """Yield the new outcomes of an entry with their commands. A delete of several jobs counts as single ones."""
+    """Yield the new outcomes of an entry with their commands. A put or a delete of several jobs counts as single ones."""
     for _, command, outcome in entry.fresh:
         if isinstance(command, DeleteJobs) and isinstance(outcome, JobsDeleted):
             refused = {one.job for one in outcome.refused}
             for job, token in command.jobs:
                 if job not in refused:
                     yield DeleteJob(job, token), JobDeleted(job, command.tube)
+        elif isinstance(command, PutJobs) and isinstance(outcome, JobsPut):
+            yield from zip(map(command.single, command.jobs), outcome.of_valid_jobs(), strict=True)
         else:
             yield command, outcome
 
