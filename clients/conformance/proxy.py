@@ -241,7 +241,8 @@ class Proxy:
     async def _serve_http(
         self, endpoint: Endpoint, request: web.BaseRequest, headers: dict[str, str]
     ) -> web.StreamResponse:
-        data = await request.read()
+        # Not `request.read`, whose limit would refuse a large body before a node does.
+        data = await request.content.read()
         call = f"{request.method} {request.raw_path}"
         stream: aiohttp.ClientResponse | None = None
 

@@ -14,7 +14,7 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from itertools import cycle, islice, pairwise
+from itertools import cycle, islice, pairwise, zip_longest
 from pathlib import Path
 from typing import Any
 
@@ -273,9 +273,25 @@ class Driver:
         )
         return {"job": put.job}
 
-    async def do_burst(self, _: int, command: Command) -> dict[str, Any]:
-        put = self.client.tube(command["tube"]).put
-        puts = await asyncio.gather(*(self.call(put, body) for body in bodies_of(command)))
+    async def do_burst(self, id: int, command: Command) -> dict[str, Any]:
+        put, jobs = (
+            self.client.tube(command["tube"]).put,
+            zip_longest(bodies_of(command), command.get("keys", ())),
+        )
+        tasks = [asyncio.create_task(self.call(put, body, key=key)) for body, key in jobs]
+        try:
+            await asyncio.wait(tasks)
+        except asyncio.CancelledError:
+            await asyncio.wait(
+                [task for task in tasks[: command.get("cancellable")] if task.cancel()] or tasks
+            )
+            emit(id, event="cancelled")
+        puts = await asyncio.gather(*tasks, return_exceptions=True)
+        failed = [at for at, each in enumerate(puts) if isinstance(each, BaseException)]
+        if failed and not command.keys() & {"keys", "cancellable"}:
+            await tasks[failed[0]]
+        if failed:
+            return {"failed": failed}
         return order_of(puts) if inspect.iscoroutinefunction(put) else {}
 
     async def do_put_many(self, _: int, command: Command) -> dict[str, Any]:

@@ -52,6 +52,8 @@ func Call[R any](ctx context.Context, c *Client, op api.Operation[R]) (*R, error
 // At most 128 operations are in progress, fewer if they are large. The others wait in order of arrival,
 // for as long as the cluster serves the earlier ones. Waits, renewals, releases, and requests without
 // [api.Request.Operation] are sent at once.
+//
+// The puts that goroutines start at the same moment share a request for each tube. Each has its own context and error.
 func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error) {
 	return c.do(ctx, request, c.config.Timeout)
 }
@@ -65,12 +67,15 @@ func (c *Client) do(ctx context.Context, request api.Request, timeout time.Durat
 	if err != nil {
 		return nil, err
 	}
+	if isWindowed && m.operation == "putJob" && m.key == "" && m.authorization == "" {
+		if response, err := c.combine(ctx, m); err != errAlone {
+			return response, err
+		}
+	}
 	if isWindowed {
 		p := c.window.add(m)
 		defer func() { c.window.leave(p, wasServed(err)) }()
-		queued, cancel := either(ctx, c.handingOver) // until then, handlers may clean up
-		defer cancel()
-		if timeout, err = c.window.wait(queued, p, timeout); err != nil {
+		if timeout, err = c.waitForPlace(ctx, p, timeout); err != nil {
 			return nil, err
 		}
 	}
@@ -86,6 +91,13 @@ func (c *Client) do(ctx context.Context, request api.Request, timeout time.Durat
 			return response, err
 		}
 	}
+}
+
+// waitForPlace returns the rest of the timeout when a call has entered the window.
+func (c *Client) waitForPlace(ctx context.Context, p *place, timeout time.Duration) (time.Duration, error) {
+	queued, cancel := either(ctx, c.handingOver) // until then, handlers may clean up
+	defer cancel()
+	return c.window.wait(queued, p, timeout)
 }
 
 // send repeats a request until a node serves or refuses it, or ctx is done. The first node has
@@ -141,6 +153,7 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 		}
 		isUnknown = !isRead && !problem.isOutcome() && (isUnknown || !problem.Definite)
 		last.Definite = !isUnknown
+		m.progress.failed(last)
 		stays := problem.isLimit()
 		if problem.Code == api.ErrOverloaded && !m.isUrgent {
 			// A node that serves other calls is only busy, and new connections would add to the load.
@@ -174,16 +187,21 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 			sleep(ctx, max(pause, min(problem.retryAfter, longestPause)))
 		}
 	}
+	return nil, c.givenUp(ctx, last)
+}
+
+// givenUp returns the error of a call whose context is done, given its last failure.
+func (c *Client) givenUp(ctx context.Context, last Error) *Error {
 	cause := context.Cause(ctx)
 	if cause == ErrUnavailable && last.isLimit() {
-		return nil, &last
+		return &last
 	}
 	// An attempt that the end of the call has cut short would only repeat the cause.
 	last.Detail = strings.Replace(last.Detail, ErrUnavailable.Error(), "no response in time", 1)
 	if last.Code == "" && isAny(cause, ErrUnavailable, context.DeadlineExceeded) && last.Definite {
 		last.Detail += "; " + c.unreachableHint()
 	}
-	return nil, last.endedBy(cause, ctx.Err())
+	return last.endedBy(cause, ctx.Err())
 }
 
 // errTooLate means that an attempt was not sent, because it had less time than its message needs.
@@ -255,6 +273,7 @@ type message struct {
 	params            map[string]string
 	isUrgent, renews  bool
 	closesConnection  bool
+	progress          *progress // nil unless it has the puts of several callers
 }
 
 // encodeInTurn encodes one request at a time. Thousands of busy goroutines would delay the renewals.

@@ -28,6 +28,7 @@ type Client struct {
 	acquires  atomic.Int64 // first polls in progress
 	dequeued  atomic.Int64 // counts the releases that have waited for earlier ones
 	encoding  sync.Mutex
+	combiner  combiner
 	window    window
 	// Acquires have their own, so that they never wait for puts.
 	acquireWindow window
@@ -58,6 +59,7 @@ func New(config Config) (*Client, error) {
 	}
 	c := &Client{config: config, opening: make(chan struct{}, 1), sessions: map[string]*Session{}}
 	c.window.puts, c.acquireWindow.puts = map[string][]*place{}, map[string][]*place{}
+	c.combiner.open = map[string]*combinedPuts{}
 	c.isTokenReplaceable = isTokenReplaceable
 	c.acquirer = acquirer{c.acquire}
 	c.ctx, c.close = context.WithCancelCause(context.Background())

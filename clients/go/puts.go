@@ -12,11 +12,11 @@ import (
 )
 
 const (
-	// A larger batch would wait in the leader's queue for large requests.
-	batchCommandsMax = 100
-	batchBytesMax    = 192 << 10
-	// ratePauseMax is how long a client with the lowest rate is refused after a batch.
-	ratePauseMax = batchCommandsMax * time.Second
+	jobsMax = 1000
+	// A request may have 100,000 values, and a value with its comma has at least two bytes.
+	jobsBytesMax = 192 << 10
+	// ratePauseMax is how long a client with the lowest rate is refused after a request of PutMany.
+	ratePauseMax = combinedMax * time.Second
 )
 
 // A PutResult is the job that [Client.PutMany] has put, or its error.
@@ -25,73 +25,119 @@ type PutResult struct {
 	Err error
 }
 
-// PutMany puts jobs in their order, with one request for up to 100 of them. It returns a result for
-// each job, and the first error. If a job cannot be encoded, none is put, and there are no results.
+// PutMany puts jobs, with one request for up to 1,000 jobs of a tube. The jobs of each tube keep their
+// order. It returns a result for each job, and the first error. If a job cannot be encoded, none is put,
+// and there are no results.
 //
-// It is not atomic: if a job is refused, the others are put. If a whole request fails, no further one
-// is sent. One call puts no job twice. A second call does, unless the jobs have keys and still exist.
+// It is not atomic: if a job is invalid or refused, the others are put. If a whole request fails, no further
+// one is sent. One call puts no job twice. A second call does, unless the jobs have keys and still exist.
 func (c *Client) PutMany(ctx context.Context, jobs []api.PutJob) ([]PutResult, error) {
-	batches, err := split(jobs)
-	if err != nil {
-		return nil, err
-	}
-	results := make([]PutResult, 0, len(jobs))
-	for i, commands := range batches {
-		put, err := c.putBatch(ctx, commands, c.config.Timeout)
-		if i > 0 && hasCode(err, api.ErrRateLimited) && isDefinite(err) {
-			put, err = c.putBatch(ctx, commands, ratePauseMax)
-		}
+	var tubes []string
+	bodies, positions := map[string][][]byte{}, map[string][]int{}
+	for i, job := range jobs {
+		body, err := api.Marshal(job)
 		if err != nil {
-			results = append(results, slices.Repeat([]PutResult{{Err: err}}, len(commands))...)
-			break
+			return nil, fmt.Errorf("coterie: invalid jobs[%d]: %w", i, err)
 		}
-		results = append(results, put...)
+		if bodies[job.Tube] == nil {
+			tubes = append(tubes, job.Tube)
+		}
+		bodies[job.Tube], positions[job.Tube] = append(bodies[job.Tube], body), append(positions[job.Tube], i)
 	}
 	unsent := noResponse(errors.New("the job was not sent, because an earlier request failed"), false)
-	results = append(results, slices.Repeat([]PutResult{{Err: unsent}}, len(jobs)-len(results))...)
+	results := slices.Repeat([]PutResult{{Err: unsent}}, len(jobs))
+	for i, tube := range tubes {
+		own, hasFailed := c.putInto(ctx, tube, bodies[tube], i == 0)
+		for j, result := range own {
+			results[positions[tube][j]] = result
+		}
+		if hasFailed {
+			break
+		}
+	}
+	// An earlier job of another tube may not have been sent, but that is not the cause.
 	for i, result := range results {
-		if result.Err != nil {
+		if result.Err != nil && result.Err != error(unsent) {
 			return results, fmt.Errorf("jobs[%d]: %w", i, result.Err)
 		}
 	}
 	return results, nil
 }
 
-// split returns the encoded commands of each batch.
-func split(jobs []api.PutJob) (batches [][][]byte, _ error) {
-	last, size := -1, 0
-	for i, job := range jobs {
-		command, err := api.Batched(job).MarshalJSON()
-		if err != nil {
-			return nil, fmt.Errorf("coterie: invalid jobs[%d]: %w", i, err)
+// putInto puts the encoded jobs of one tube, with one request after the other, until a whole request fails.
+func (c *Client) putInto(ctx context.Context, tube string, jobs [][]byte, isFirst bool) (results []PutResult, hasFailed bool) {
+	countMax, aloneUntil := jobsMax, 0
+	for ; len(results) < len(jobs); isFirst = false {
+		part := firstThatFit(jobs[len(results):min(len(jobs), len(results)+countMax)])
+		if len(results) < aloneUntil {
+			part = part[:1]
 		}
-		if last < 0 || len(batches[last]) == batchCommandsMax || size+len(command) > batchBytesMax {
-			batches, last, size = append(batches, nil), last+1, 0
+		request := putRequest(tube, part)
+		response, err := c.do(ctx, request, c.config.Timeout)
+		if !isFirst && hasCode(err, api.ErrRateLimited) && isDefinite(err) {
+			response, err = c.do(ctx, request, ratePauseMax)
 		}
-		batches[last] = append(batches[last], command)
-		size += len(command)
+		answers, err := answersOf(response, err, len(part))
+		if isCausedByOneJob(err) && len(part) > 1 {
+			aloneUntil = len(results) + len(part)
+		} else if err != nil {
+			results = append(results, slices.Repeat([]PutResult{{Err: err}}, len(part))...)
+			if !isCausedByOneJob(err) {
+				return results, true
+			}
+		}
+		for i, answer := range answers {
+			var result PutResult
+			_, result.Err = decode(&answer, refusalIn(answer), &result.JobPut)
+			if i > 0 && hasCode(result.Err, api.ErrTooMuchWork) {
+				countMax = i
+				break
+			}
+			results = append(results, result)
+		}
 	}
-	return batches, nil
+	return results, false
 }
 
-func (c *Client) putBatch(ctx context.Context, commands [][]byte, timeout time.Duration) ([]PutResult, error) {
-	request := requestOf(api.RunBatch{})
-	request.Body = json.RawMessage(fmt.Appendf(nil, `{"commands":%s}`, array(commands)))
-	response, err := c.do(ctx, request, timeout)
+// isCausedByOneJob reports whether a node could not read a request. One body is enough for that, such as
+// raw JSON with the number 1e999.
+func isCausedByOneJob(err error) bool {
+	reason, _ := detailsOf[struct{ Field string }](err, api.ErrBadRequest)
+	return (reason.Field == "body" || hasCode(err, api.ErrTooLarge)) && isDefinite(err)
+}
+
+// firstThatFit returns the jobs of the next request, at least one.
+func firstThatFit(jobs [][]byte) [][]byte {
+	size := 0
+	for i, job := range jobs {
+		if size += len(job) + 1; size > jobsBytesMax {
+			return jobs[:max(i, 1)]
+		}
+	}
+	return jobs
+}
+
+func putRequest(tube string, jobs [][]byte) api.Request {
+	request := requestOf(api.PutJobs{Tube: tube})
+	request.Body = json.RawMessage(fmt.Appendf(nil, `{"jobs":%s}`, array(jobs)))
+	return request
+}
+
+// answersOf returns the response for each job of a request, unless there is an error.
+func answersOf(response *Response, err error, count int) ([]Response, error) {
 	done, err := decode(response, err, new(struct{ Answers []Response }))
 	if err != nil {
 		return nil, err
 	}
-	if len(done.Answers) != len(commands) {
-		return nil, noResponse(errors.New("the response does not contain each command"), true)
+	if len(done.Answers) != count {
+		return nil, noResponse(errors.New("the response does not contain each job"), true)
 	}
-	results := make([]PutResult, len(commands))
-	for i, answer := range done.Answers {
-		if answer.Status/100 == 2 {
-			_, results[i].Err = decode(&answer, nil, &results[i].JobPut)
-		} else {
-			results[i].Err = problemOf(answer.Status, answer.Body)
-		}
+	return done.Answers, nil
+}
+
+func refusalIn(answer Response) error {
+	if answer.Status/100 == 2 {
+		return nil
 	}
-	return results, nil
+	return problemOf(answer.Status, answer.Body)
 }

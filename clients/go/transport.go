@@ -171,6 +171,9 @@ func (t *transport) exchange(ctx context.Context, l *link, m message, timeout ti
 		return nil, errTooLate
 	}
 	if ch := l.channel.Load(); ch != nil && ch.hasRoomFor(m) && !mayCloseChannel(m.body) {
+		if !m.progress.maySend() {
+			return nil, noResponse(errStartAgain, false)
+		}
 		return ch.exchange(ctx, m, timeout)
 	}
 	ctx, cancel = context.WithTimeoutCause(ctx, m.wait+timeout, errTimeout)
@@ -209,7 +212,13 @@ func (t *transport) authorize(m *message) *Error {
 func (t *transport) open(ctx context.Context, base string, m message) (*http.Response, *Error) {
 	// The error does not tell whether anything was sent, because net/http may try several connections.
 	var wasSent atomic.Bool
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { wasSent.Store(true) }})
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
+		if m.progress.maySend() {
+			wasSent.Store(true)
+		} else {
+			info.Conn.Close() // The end of the context alone could be noticed after the request was written.
+		}
+	}})
 	request, err := http.NewRequestWithContext(ctx, m.method, base+m.path, bytes.NewReader(m.body))
 	if err != nil {
 		return nil, &Error{Detail: err.Error(), Definite: true}

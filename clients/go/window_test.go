@@ -5,6 +5,7 @@ package coterie
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"strings"
 	"sync"
@@ -19,13 +20,18 @@ import (
 func TestAQueueThatMovesOutlastsTheTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var inProgress atomic.Int64
-		c := clientOf(t, func(*http.Request) (int, string) {
-			if inProgress.Add(1) > windowPlaces {
+		c := clientOf(t, func(request *http.Request) (int, string) {
+			if request.Method != http.MethodPost {
+				return http.StatusOK, "{}"
+			}
+			body, _ := io.ReadAll(request.Body)
+			puts := int64(strings.Count(string(body), `"body"`))
+			if inProgress.Add(puts) > windowPlaces {
 				t.Error("more calls than the window allows")
 			}
-			defer inProgress.Add(-1)
+			defer inProgress.Add(-puts)
 			time.Sleep(time.Second)
-			return http.StatusOK, "{}"
+			return http.StatusOK, allPut(int(puts))
 		})
 		c.config.Timeout = 6 * time.Second
 		var puts sync.WaitGroup
@@ -50,7 +56,7 @@ func TestAQueuedCallEndsWithoutEffect(t *testing.T) {
 				return http.StatusOK, "{}"
 			})
 			// All but the first have ended, and keep their places behind it.
-			put := message{operation: "putJob", path: "a"}
+			put := message{operation: "putJob", params: map[string]string{"tube": "a"}}
 			c.window.add(put)
 			for range windowPlaces - 1 {
 				c.window.leave(c.window.add(put), true)

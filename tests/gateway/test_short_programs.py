@@ -10,6 +10,7 @@ import pytest
 
 from coterie import AsyncClient
 from coterie.api import limits
+from coterie.client.rpc import operations
 from coterie.client.rpc.retry import Policy
 from coterie.client.rpc.slots import Slots
 from coterie.errors import IdempotencyKeysFull
@@ -42,7 +43,9 @@ async def site(
 async def put_at_once(producer: AsyncClient, jobs: int) -> set[type]:
     """Put jobs, close the client, and return the types of its errors."""
     async with producer:
-        puts = (producer.tube("mail").put("x") for _ in range(jobs))
+        # With different timeouts, they are not combined, and each needs its own slot.
+        put, timeout_ms = operations.put_job("mail", body="x"), producer._connection.timeout_ms
+        puts = (producer.call(put, timeout_ms=timeout_ms - at) for at in range(jobs))
         results = await asyncio.gather(*puts, return_exceptions=True)
     return {type(one) for one in results if isinstance(one, BaseException)}
 

@@ -146,10 +146,24 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
       };
       return { job: (await client.put(command.tube, command.body, options)).job };
     }
-    case "burst":
-      return orderOf(
-        await Promise.all(bodiesOf(command).map((body) => client.put(command.tube, body, { signal }))),
+    case "burst": {
+      const { tube, keys, cancellable = Infinity } = command;
+      const never = new AbortController().signal;
+      const puts = bodiesOf(command).map((body, at) =>
+        client.put(tube, body, { key: keys?.[at], signal: at < cancellable ? signal : never }),
       );
+      const report = () => print({ id, event: "cancelled" });
+      signal.addEventListener(
+        "abort",
+        () => void Promise.allSettled(puts.slice(0, cancellable)).then(report),
+      );
+      const failed = (await Promise.allSettled(puts)).flatMap(({ status }, at) =>
+        status === "rejected" ? at : [],
+      );
+      return failed.length > 0 && (keys || command.cancellable)
+        ? { failed }
+        : orderOf(await Promise.all(puts));
+    }
     case "put_many":
       try {
         return orderOf(await client.putMany(command.tube, bodiesOf(command), { keys: command.keys, signal }));

@@ -5,7 +5,8 @@ import { getEventListeners, once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
-import { test } from "node:test";
+import { json } from "node:stream/consumers";
+import { test, type TestContext } from "node:test";
 import { WebSocketServer } from "ws";
 import { Client, LostError, UnavailableError } from "../src/index.js";
 import { Hold, Lease, usableMs } from "../src/lease.js";
@@ -13,7 +14,8 @@ import { fromPayload, operation, rawOperation, toPayload } from "../src/operatio
 import { parseEndpoints, shuffled } from "../src/platform/endpoints.js";
 import { createPlatform } from "../src/platform/node.js";
 import { createLookup } from "../src/platform/resolver.js";
-import type { Connection } from "../src/rpc/connection.js";
+import { mayCloseChannel } from "../src/rpc/channel.js";
+import { Connection } from "../src/rpc/connection.js";
 import { serverSentEvents } from "../src/rpc/http.js";
 import { Link } from "../src/rpc/link.js";
 import type { Attempt } from "../src/rpc/transport.js";
@@ -318,14 +320,88 @@ test("a refused connection is definite over HTTP too", async () => {
 test("at most a window of puts overtakes one, and a queued call can end", async () => {
   const [channel, cancel, { signal }] = [{}, new AbortController(), new AbortController()];
   const [window, put] = [new Window(() => channel), operation("putJob", { tube: "a", body: 1 })];
-  const slow = await window.enter(put, Infinity, signal);
-  for (let count = 1; count < PLACES; count++) window.leave(await window.enter(put, Infinity, signal), true);
-  await assert.rejects(window.enter(put, 1, signal), { code: "unavailable", definite: true });
-  const [cancelled, last] = [cancel.signal, signal].map((each) => window.enter(put, Infinity, each));
+  const slow = await window.enter(put, Infinity, signal, 1);
+  for (let count = 1; count < PLACES; count++)
+    window.leave(await window.enter(put, Infinity, signal, 1), true);
+  await assert.rejects(window.enter(put, 1, signal, 1), { code: "unavailable", definite: true });
+  const [cancelled, last] = [cancel.signal, signal].map((each) => window.enter(put, Infinity, each, 1));
   cancel.abort();
   await assert.rejects(cancelled!, { name: "AbortError" });
   window.leave(slow, true);
   await last;
+});
+
+/** Start a node without a channel. It refuses the first put request with `problem`, and records the keys and bodies of all. */
+async function recordingNode(t: TestContext, problem?: object) {
+  const requests: { key: unknown; bodies: unknown[] }[] = [];
+  const server = createServer(async (request, response) => {
+    if (request.method !== "POST") return void response.writeHead(404).end();
+    const { jobs, body } = (await json(request)) as { jobs?: { body: unknown }[]; body: unknown };
+    requests.push({
+      key: request.headers["idempotency-key"],
+      bodies: jobs?.map((job) => job.body) ?? [body],
+    });
+    if (problem && requests.length === 1) return void response.writeHead(503).end(JSON.stringify(problem));
+    response.end(JSON.stringify(jobs ? { answers: jobs.map(() => ({ status: 201, body: {} })) } : {}));
+  }).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  const client = new Client({
+    endpoints: `127.0.0.1:${(server.address() as AddressInfo).port}`,
+    timeoutMs: 600_000,
+  });
+  t.after(() => client.close().finally(() => server.close()));
+  return { client, requests };
+}
+
+test("puts share a request, except for those with their own key, token or timeout", async (t) => {
+  const { client, requests } = await recordingNode(t);
+  const { signal } = new AbortController();
+  const options = [
+    {},
+    { signal },
+    { idempotencyKey: "k" },
+    {},
+    { token: "t" },
+    { timeoutMs: 60_000 },
+    {},
+    {},
+  ];
+  await Promise.all(options.map((each, at) => client.put("a", at, each)));
+  assert.deepEqual(
+    requests.map(({ bodies }) => bodies),
+    [[0, 1], [2], [3], [4], [5], [6, 7]],
+  );
+});
+
+for (const definite of [true, false]) {
+  test(`a cancelled put leaves its request only after a definite failure: ${definite}`, async (t) => {
+    const { client, requests } = await recordingNode(t, { code: "no_leader", retryable: true, definite });
+    const cancel = new AbortController();
+    const pause = Connection.prototype.pause;
+    t.mock.method(
+      Connection.prototype,
+      "pause",
+      function (this: Connection, ...given: Parameters<typeof pause>) {
+        cancel.abort();
+        return pause.apply(this, given);
+      },
+    );
+    const puts = [client.put("a", 0, { signal: cancel.signal }), client.put("a", 1), client.put("a", 2)];
+    assert.deepEqual(
+      (await Promise.allSettled(puts)).map(({ status }) => status),
+      ["rejected", "fulfilled", "fulfilled"],
+    );
+    const [first, second] = requests;
+    assert.deepEqual(
+      [second!.bodies, second!.key === first!.key],
+      definite ? [[1, 2], false] : [[0, 1, 2], true],
+    );
+  });
+}
+
+test("only the depth of JSON keeps it off a channel, and not the number of its brackets", () => {
+  const texts = [JSON.stringify(Array(900).fill({ text: '\\"[' })), `${"[".repeat(500)}${"]".repeat(500)}`];
+  assert.deepEqual(texts.map(mayCloseChannel), [false, true]);
 });
 
 test("a lookup outlives its attempt, and its result outlives DNS", async () => {

@@ -16,7 +16,7 @@ import time
 from array import array
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 
@@ -37,6 +37,8 @@ _DUE_PART: Final = 9
 _TEAM: Final = "shop"
 _TUBE: Final = "/v1/tubes/reminders"
 _PER_BATCH: Final = 100
+_PER_CALL: Final = 5_000
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _BATCHES_AT_ONCE: Final = 6
 _DAY_MS: Final = 86_400_000
 _TIMEOUT_S: Final = 120
@@ -58,17 +60,6 @@ def _key(number: int) -> str:
 def _body(number: int, at_ms: int) -> str:
     """Return 64 bytes from which a worker can tell whether its job is intact."""
     return f"{number} {at_ms} ".ljust(64, "x")
-
-
-def _put(number: int, at_ms: int, *, replace: bool = False) -> Call:
-    return {
-        "call": f"POST {_TUBE}/jobs",
-        "body": _body(number, at_ms),
-        "key": _key(number),
-        "name": "shop.remind",
-        "at": datetime.fromtimestamp(at_ms / 1_000, UTC).isoformat(),
-        "replace": replace,
-    }
 
 
 class Arrivals:
@@ -269,13 +260,20 @@ class Reminders:
         self, numbers: range, date_of: Callable[[int], int], *, replace: bool = False
     ) -> None:
         """Put the reminders with these numbers."""
-        parts = _parts(numbers)
+        parts = (numbers[at : at + _PER_CALL] for at in range(0, len(numbers), _PER_CALL))
 
         async def produce() -> None:
             for part in parts:
-                puts = [_put(number, date_of(number), replace=replace) for number in part]
-                for number, answer in zip(part, await self.batch(puts), strict=True):
-                    self.ids[number] = answer["job"]
+                dates_ms = [*map(date_of, part)]
+                puts = await self.client.tube("reminders").put_many(
+                    [*map(_body, part, dates_ms)],
+                    keys=[*map(_key, part)],
+                    dates=[_EPOCH + timedelta(milliseconds=ms) for ms in dates_ms],
+                    name="shop.remind",
+                    replace=replace,
+                )
+                for number, put in zip(part, puts, strict=True):
+                    self.ids[number] = put.job
 
         async with asyncio.TaskGroup() as producers:
             for _ in range(_BATCHES_AT_ONCE):

@@ -9,6 +9,7 @@ by then, its holder must know. The operator also tries to release and to close w
 effect. Polls are short, so that each wait has many; `fairness.py` checks that they keep their positions.
 
 A task whose lease is lost must be cancelled soon after its process runs again, also after its machine has slept.
+The operator puts jobs, which its SDK combines, and cancels some of these puts. None may be stored twice, or after a definite error.
 The operator reads and takes backups through the gateways, which must show every acknowledged write.
 """
 
@@ -16,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
@@ -32,10 +34,11 @@ from coterie.client.leases.held import Held
 from coterie.client.locks import AsyncCandidacy
 from coterie.client.rpc import polls
 from coterie.client.rpc.requests import SLOT, Request, path_of
+from coterie.client.rpc.responses import JobPut
 from coterie.client.rpc.retry import Policy
 from coterie.client.session import AsyncSession
 from coterie.client.tickets import CLAIMED
-from coterie.errors import CoterieError
+from coterie.errors import CoterieError, PutIncomplete
 from jepsen.at_rest import leftovers
 from jepsen.simulation.backups import check_backup
 from jepsen.simulation.fairness import note_of_call
@@ -44,6 +47,7 @@ from jepsen.simulation.processes import LANE, ClientProcess, Servers, determinis
 from jepsen.simulation.world import World
 
 LAW = "one holder"
+PUT_LAW = "a put takes effect at most once"
 LIMIT = 3
 """Units of the semaphore. A lock has as many: a shared holder uses a fraction of one, an exclusive holder all."""
 
@@ -79,12 +83,53 @@ class Force:
     done_us: float = math.inf
 
 
+class StoredJobs:
+    """Checks that a put stores its job at most once, and that its result is true. Each body is unique."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._bodies = map(str, itertools.count())
+        self._ids: dict[str, int] = {}
+        self._results: dict[str, JobPut | CoterieError] = {}
+
+    def new_body(self) -> str:
+        """Return the body for the next put."""
+        return next(self._bodies)
+
+    def note(self, body: str, result: JobPut | CoterieError) -> None:
+        """Note the result of a put."""
+        self._results[body] = result
+        self._compare(body)
+
+    def seen(self, body: str, id: int) -> None:
+        """Note that a worker has got a job, or that the state has it."""
+        if self._ids.setdefault(body, id) != id:
+            self._world.complain(PUT_LAW, f"{body} is in the jobs {self._ids[body]} and {id}")
+        self._compare(body)
+
+    def check(self) -> None:
+        """Note the jobs that the state has now."""
+        for job in self._world.timeline.machine.jobs.store.jobs.values():
+            if job.tube.name == "t":
+                self.seen(job.body.decode(), job.id)
+
+    def _compare(self, body: str) -> None:
+        result, id = self._results.get(body), self._ids.get(body)
+        if (
+            result is not None
+            and id is not None
+            and (result.job != id if isinstance(result, JobPut) else result.definite)
+        ):
+            self._world.complain(PUT_LAW, f"{body} is in job {id}, but its put has got {result!r}")
+
+
 class Holders:
     """The tasks that use something, and the check of the law."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.uses: list[Use] = []
+        self.stored = StoredJobs(world)
         # By token or session.
         self._forces: dict[int | str | None, list[Force]] = {}
 
@@ -289,6 +334,7 @@ class Program:
         """Run a worker until it is stopped."""
 
         async def handle(job: AsyncJob) -> None:
+            self.holders.stored.seen(job.body, job.id)
             await self.work(job, {f"job {job.id}": job.token})
             if self.rng.random() < 0.3:
                 await job.release()
@@ -299,9 +345,34 @@ class Program:
         await worker.run(signals=False)
 
     async def put(self) -> None:
-        """Put a job."""
-        await self.client.tube("t").put("work", ttr=self.rng.choice(TTLS_S))
-        await self.sleep(1.5)
+        """Put some jobs at one moment, or with one call. Cancel some of the single puts at a random time."""
+        rng, tube, stored = self.rng, self.client.tube("t"), self.holders.stored
+        bodies, ttr = (
+            [stored.new_body() for _ in range(rng.choice((1, 1, 2, 4)))],
+            rng.choice(TTLS_S),
+        )
+
+        async def put_one(body: str) -> None:
+            try:
+                async with asyncio.timeout(rng.choice((None, None, 0, 0.002, 0.1, 1.0))):
+                    stored.note(body, await tube.put(body, ttr=ttr))
+            except TimeoutError:
+                self.world.count("handles: puts cancelled")
+            except CoterieError as error:
+                stored.note(body, error)
+
+        if rng.random() < 0.2:
+            try:
+                results: list[Any] = await tube.put_many(bodies, ttr=ttr)
+            except PutIncomplete as error:
+                results = error.results
+            for body, result in zip(bodies, results, strict=True):
+                stored.note(body, result)
+        else:
+            async with asyncio.TaskGroup() as group:
+                for body in bodies:
+                    group.create_task(put_one(body))
+        await self.sleep(1.5 * len(bodies))
 
     async def read(self) -> None:
         """Read a lock, or take a backup."""
@@ -422,6 +493,7 @@ def running(world: World) -> Iterator[Callable[[], list[str]]]:
                 yield POLL_US
                 servers.end_stopped()
                 holders.check()
+                holders.stored.check()
                 for log in logs:
                     if "exception" in log:
                         world.complain("no exception in a gateway", log["exception"])

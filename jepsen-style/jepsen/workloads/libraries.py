@@ -74,7 +74,7 @@ class Libraries(Workload):
             await together(
                 [
                     self._hold(driver, client("holder"), language),
-                    self._put(driver, client("producer")),
+                    self._put(driver, [client(f"producer/{at}") for at in range(4)]),
                     self._work(driver, client("worker"), language),
                     self._pause_with_slot(driver, client("process")),
                 ]
@@ -110,14 +110,24 @@ class Libraries(Workload):
                     break
             await driver.reply(driver.send({"do": "release", "of": session}))
 
-    async def _put(self, driver: Driver, client: Client) -> None:
+    async def _put(self, driver: Driver, callers: list[Client]) -> None:
+        client = callers[0]
         tube = self.unique(client.arena)
+
+        async def put(caller: Client, number: int) -> None:
+            job = {"body": f"{caller.name}-{number}", "ttr_ms": TTL_MS}
+            command = driver.send({"do": "put", "tube": tube, **job})
+            if caller.rng.random() < 0.1:
+                await asyncio.sleep(caller.rng.choice((0, 0.005, 0.5)))
+                driver.send({"do": "cancel", "of": command})
+            await _record(driver, command, caller, "job.put", tube, job)
+
         for number in count():
-            if not await client.arena.rest(10 * self.pace_s * client.rng.random()):
+            if not await client.arena.rest(20 * self.pace_s * client.rng.random()):
                 return
-            job = {"body": f"{client.name}-{number}", "ttr_ms": TTL_MS}
-            put = driver.send({"do": "put", "tube": tube, **job})
-            await _record(driver, put, client, "job.put", tube, job)
+            # The driver reads these commands at one moment, so its library combines most of them.
+            count_now = client.rng.choice((1, 1, len(callers)))
+            await together([put(caller, number) for caller in callers[:count_now]])
 
     async def _work(self, driver: Driver, client: Client, language: str) -> None:
         tube, recorder = self.unique(client.arena), client.arena.recorder

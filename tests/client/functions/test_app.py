@@ -706,3 +706,33 @@ def test_each_option_reaches_the_schedule_and_can_be_removed(options: dict[str, 
     assert apply(plain) == {"report": "create"}
     for app in (other, plain):
         assert (apply(app), apply(app)) == ({"report": "change"}, {})
+
+
+def test_put_many_has_the_checks_and_options_of_the_function(coterie: VirtualCluster) -> None:
+    app, seen = App("shop"), []
+
+    @app.job(priority=3)
+    def bill(user_id: int, amount: Decimal = Decimal(1)) -> None:
+        seen.append((user_id, amount))
+
+    for calls, problem in (
+        ([(1,), ("two",)], r"calls\[1\]: .*user_id"),
+        ([[1]], r"calls\[0\]: list; pass a dict"),
+        ({"user_id": 1}, "calls: dict; pass a list"),
+    ):
+        with pytest.raises(TypeError, match=problem):
+            bill.put_many(calls)  # type: ignore[arg-type]
+    with pytest.raises(ValueError, match="pass keys"):
+        bill.using(key="k").put_many([(1,)])
+    puts = bill.using(group="g").put_many(
+        iter([(1,), {"user_id": 2, "amount": Decimal("2.50")}]), keys=["k", None]
+    )
+    puts += asyncio.run(bill.aput_many([(3,)]))
+    jobs = [coterie.client().tube("shop").job(put.job) for put in puts]
+    assert [(job.priority, job.group, job.key) for job in jobs] == [
+        (3, "g", "k"),
+        (3, "g", None),
+        (3, None, None),
+    ]
+    burst(app)
+    assert sorted(seen) == [(1, 1), (2, Decimal("2.50")), (3, 1)]

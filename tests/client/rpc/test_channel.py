@@ -14,7 +14,7 @@ from coterie.api.channel import OPERATIONS_MAX
 from coterie.api.jobs import PutJob
 from coterie.client.aio import AsyncClient
 from coterie.client.leases import lease
-from coterie.client.rpc import channel, retry
+from coterie.client.rpc import channel, operations, retry
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
 from coterie.client.rpc.transport import Transport
@@ -264,7 +264,11 @@ async def test_a_replaced_token_keeps_the_order_of_puts(
         await client.call(Request("GET", "/v1/whoami"))
         file.write_text(root_token(SECRET))
         monkeypatch.delattr(Transport, "_request")
-        await asyncio.gather(*(client.tube("t").put(str(number)) for number in range(20)))
+        # With different timeouts, each has its own request.
+        puts = (operations.put_job("t", body=str(number)) for number in range(20))
+        await asyncio.gather(
+            *(client.call(put, timeout_ms=60_000 + at) for at, put in enumerate(puts))
+        )
     assert [int(one.body) for one in node.taken if type(one) is PutJob] == [*range(20)]
 
 

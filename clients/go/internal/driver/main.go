@@ -33,7 +33,7 @@ type command struct {
 	Sizes                                                   []int
 	Keys                                                    []string
 	Shared, Permanent, Interrupted                          bool
-	Concurrency                                             int
+	Concurrency, Cancellable                                int
 	Timeout                                                 ms     `json:"timeout_ms"`
 	TTL                                                     ms     `json:"ttl_ms"`
 	Wait                                                    ms     `json:"wait_ms"`
@@ -98,6 +98,35 @@ func jobsOf(c command) []api.PutJob {
 		}
 	}
 	return jobs
+}
+
+func burst(ctx context.Context, c command) (object, error) {
+	var cancellable, others sync.WaitGroup
+	jobs, start := jobsOf(c), make(chan struct{})
+	errs := make([]error, len(jobs))
+	for i, job := range jobs {
+		puts, own := &cancellable, ctx
+		if c.Cancellable > 0 && i >= c.Cancellable {
+			puts, own = &others, context.WithoutCancel(ctx)
+		}
+		puts.Add(1)
+		go func() { defer puts.Done(); <-start; _, errs[i] = coterie.Call(own, client, job) }()
+	}
+	close(start)
+	if cancellable.Wait(); ctx.Err() != nil {
+		send(object{"id": c.ID, "event": "cancelled"})
+	}
+	others.Wait()
+	var failed []int
+	for i, err := range errs {
+		if err != nil {
+			failed = append(failed, i)
+		}
+	}
+	if failed != nil && (c.Keys != nil || c.Cancellable > 0) {
+		return object{"failed": failed}, nil
+	}
+	return nil, cmp.Or(errs...)
 }
 
 func execute(ctx context.Context, c command) (object, error) {
@@ -199,15 +228,7 @@ func execute(ctx context.Context, c command) (object, error) {
 		}
 		return object{"job": put.Job}, nil
 	case "burst":
-		var puts sync.WaitGroup
-		jobs := jobsOf(c)
-		errs := make([]error, len(jobs))
-		for i, job := range jobs {
-			puts.Add(1)
-			go func() { defer puts.Done(); _, errs[i] = coterie.Call(ctx, client, job) }()
-		}
-		puts.Wait()
-		return nil, cmp.Or(errs...)
+		return burst(ctx, c)
 	case "put_many":
 		results, err := client.PutMany(ctx, jobsOf(c))
 		var failed []int

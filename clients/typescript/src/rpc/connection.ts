@@ -46,6 +46,8 @@ export interface SendOptions extends Omit<CallOptions, "signal"> {
   attemptMs?: number;
   /** Called for each attempt that may take effect. */
   onSent?: () => void;
+  /** Called when a node has responded that such an attempt has had no effect. */
+  onNoEffect?: () => void;
   isWindowed?: boolean;
 }
 
@@ -131,14 +133,23 @@ export class Connection {
     window = this.#window,
   ): Promise<Result<Body>> {
     if (!operation.name || operation.urgent || operation.waitMs > 0) return this.send(operation, options);
-    const place = await window.enter(operation, options.timeoutMs ?? this.timeoutMs, options.signal);
+    const isWindowed = window === this.#window;
+    const send = (timeoutMs: number) => this.send(operation, { ...options, timeoutMs, isWindowed });
+    return this.inWindow(operation, options, send, 0, window);
+  }
+
+  /** Call `send` with the rest of the timeout when the window has room for an operation; see `Window.enter`. */
+  async inWindow<Value>(
+    operation: Operation,
+    { timeoutMs = this.timeoutMs, signal }: { timeoutMs?: number; signal: Signal },
+    send: (timeoutMs: number) => Promise<Value>,
+    puts: number,
+    window = this.#window,
+  ): Promise<Value> {
+    const place = await window.enter(operation, timeoutMs, signal, puts);
     let wasServed = true;
     try {
-      return await this.send(operation, {
-        ...options,
-        timeoutMs: place.timeoutMs,
-        isWindowed: window === this.#window,
-      });
+      return await send(place.timeoutMs);
     } catch (error) {
       wasServed = error instanceof ProblemError && (!isTemporary(error) || isProblem(error, "queue_full"));
       throw error;
@@ -219,7 +230,10 @@ export class Connection {
       if (needsOwnToken && isRefusal(failure)) this.onTokenAccepted();
       if (isDropped(failure)) throw failure;
       if (isProblem(failure, "still_waiting")) this.#served++;
-      if (failure instanceof ProblemError && failure.definite) definiteErrors++;
+      if (failure instanceof ProblemError && failure.definite) {
+        definiteErrors++;
+        options.onNoEffect?.();
+      }
       otherClusters = isProblem(failure, "wrong_cluster") ? otherClusters + 1 : 0;
       const isBusy = isProblem(failure, "overloaded") && !operation.urgent;
       const waitedMs = now() - sentAts.at(-1)!;

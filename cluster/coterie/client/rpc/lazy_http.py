@@ -104,7 +104,7 @@ class LazyHttp:
             """Prevent the request if that is still possible; return whether it was sent."""
             return not sending.acquire(blocking=False)
 
-        running.withdraw = withdraw
+        running.withdraw, running.is_sent = withdraw, sending.locked
         try:
             # In the thread, a bad token would look like a request with an unknown outcome.
             if not all(map(str.isprintable, (authorization(self._token) | sent.headers).values())):

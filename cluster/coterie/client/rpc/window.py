@@ -4,7 +4,7 @@ A burst of calls waits here, and not in the buffers of a connection, where it wo
 
 A node executes the puts of one channel in order, so these are sent without waiting for each other. Any other put
 waits for the earlier ones of its tube. A put keeps its places until all earlier ones have ended, so one that has
-to be repeated is overtaken by at most a window of others.
+to be repeated is overtaken by at most a window of others. Puts that share a request (`puts.py`) each take their place.
 """
 
 from __future__ import annotations
@@ -16,8 +16,6 @@ from typing import Final
 
 import msgspec
 
-from coterie.client.rpc.operations import put_job
-from coterie.client.rpc.requests import Request
 from coterie.errors import ClientClosed, Definite
 
 PLACES: Final = 128
@@ -37,13 +35,15 @@ class Place(msgspec.Struct, eq=False):
 
     Attributes:
         count: number of places.
-        tube: for a put, its path.
+        tube: for puts, the path of their tube.
+        is_large: its body is too large for a channel.
         channel: the channel of a put; None if it is unknown.
         follows: an earlier put of its tube was in progress when it started.
     """
 
     count: int
-    tube: str | None
+    tube: str | None = None
+    is_large: bool = False
     channel: object = None
     follows: bool = False
     has_ended: bool = False
@@ -73,7 +73,7 @@ class Window:
     def force(self) -> Place:
         """Take a place even if none is free."""
         self._free -= 1
-        return Place(1, None)
+        return Place(1)
 
     async def wait(self, place: Place, timeout_ms: int) -> int:
         """Enter the window after all earlier calls, and return the rest of the timeout.
@@ -151,7 +151,7 @@ class Window:
         if place.count > self._free:
             return False
         if place.tube is not None:
-            place.channel = self._channel() if place.count < _COUNT_MAX else None
+            place.channel = None if place.is_large else self._channel()
             if (puts := self._puts.get(place.tube)) is None:
                 self._puts[place.tube] = deque([place])
             elif place.channel is not None and place.channel is puts[-1].channel:
@@ -163,7 +163,6 @@ class Window:
         return True
 
 
-def place_of(request: Request) -> Place:
-    """Return the place for a request."""
-    count = 1 + len(msgspec.json.encode(request.body)) // PLACE_BYTES
-    return Place(min(count, _COUNT_MAX), request.path if request.operation == put_job.id else None)
+def count_of(body_bytes: int) -> int:
+    """Return the places of a call with a body of this size."""
+    return min(1 + body_bytes // PLACE_BYTES, _COUNT_MAX)
