@@ -7,6 +7,7 @@ import os
 import platform
 import subprocess
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Iterable, Sequence
 from importlib import metadata
@@ -50,6 +51,22 @@ def sync_us(folder: Path, count: int = 300) -> dict[str, float]:
     return {"p50": percentile(costs, 0.5), "p99": percentile(costs, 0.99)}
 
 
+NOT_OPTIMIZED = "built without profile-guided optimization"
+
+
+def python_build() -> str:
+    """Return the package of this Python, or else whether its build was optimized. Debian's is, but does not say so."""
+    owner = _output_of(["dpkg-query", "--search", os.path.realpath(sys.executable)])
+    if owner is not None and owner.startswith("python3"):
+        return f"the package of {platform.freedesktop_os_release()['PRETTY_NAME']}"
+    options = sysconfig.get_config_var("CONFIG_ARGS") or ""
+    return (
+        "built with profile-guided optimization"
+        if "--enable-optimizations" in options
+        else NOT_OPTIMIZED
+    )
+
+
 def machine(folder: Path, repository: Path) -> dict[str, object]:
     """Return a description of the machine: processor, kernel, disk, versions."""
     known = ("aiohttp", "cbor2", "msgspec", "pysyncobj", "uvloop")
@@ -61,7 +78,7 @@ def machine(folder: Path, repository: Path) -> dict[str, object]:
         "file_system": _output_of(["stat", "--file-system", "--format=%T", str(folder)]),
         "fdatasync_us": sync_us(folder),
         "load_average": os.getloadavg(),
-        "python": platform.python_version(),
+        "python": f"{platform.python_version()} ({python_build()})",
         "commit": _output_of(["git", "-C", str(repository), "describe", "--always", "--dirty"]),
         **{name: _version(name) for name in known},
     }

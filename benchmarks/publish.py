@@ -54,7 +54,7 @@ def _origin(result: Result) -> str:
     facts = result.machine
     return (
         f"{facts['date']}, commit {facts['commit']}, --rounds {result.rounds} --seconds {result.seconds:g}; "
-        f"all processes on {facts['processors']} cores of {facts['processor']}."
+        f"all processes on {facts['processors']} cores of {facts['processor']}; Python {facts['python']}."
     )
 
 

@@ -293,6 +293,8 @@ def _echo_machine(facts: dict[str, object], variations: Sequence[str]) -> None:
             f"- WARNING: the data are on {facts['file_system']}, where a sync may cost nothing; "
             "give --folder on a real disk"
         )
+    if figures.NOT_OPTIMIZED in str(facts["python"]):
+        print("- WARNING: this Python is slower than a release build; see Figures in README.md")
 
 
 def _echo(title: str, text: str) -> None:

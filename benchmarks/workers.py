@@ -67,12 +67,17 @@ RABBITMQ = Peer("RabbitMQ, 3 nodes", RabbitMQ, "amqplib")
 PEER_SYSTEMS = (SyncedRedis, RabbitMQ)
 
 
+BULK = {"bulk put": "", "dated put": " with keys, dates"}
+"""The kinds of work that put many jobs with one call, and what their titles say about the jobs."""
+
+
 class Load(NamedTuple):
     """A kind of work.
 
     Attributes:
-        work: "job" (a worker empties a queue), "put", or "lock" (an acquire and its release).
-        concurrency: handlers of the worker, or requests in flight. Python and Go send one request at a time.
+        work: "job" (a worker empties a queue), "put", "lock" (an acquire and its release), or one of `BULK`.
+        concurrency: handlers of the worker, requests in flight, or the jobs of one bulk put. Python and Go send one
+            request at a time.
         per_s: a measurement has this number of jobs or requests for each of its seconds, and a fifth
             more for the warm-up.
         sleep_ms: in the handler of each job; only in Node.js.
@@ -85,7 +90,12 @@ class Load(NamedTuple):
 
     def __str__(self) -> str:
         sleep = f" of {self.sleep_ms} ms" if self.sleep_ms else ""
-        return f"{self.work}s{sleep}, {self.concurrency} at a time"
+        return f"{self.work}s{sleep}, {self.concurrency:,} at a time"
+
+    @property
+    def leaves_backlog(self) -> bool:
+        """Whether it leaves so many jobs that the snapshots of a system would disturb other measurements."""
+        return self.work in BULK or (self.work == "put" and self.concurrency > 1)
 
 
 class Row(NamedTuple):
@@ -97,6 +107,8 @@ class Row(NamedTuple):
 
     def __str__(self) -> str:
         work, concurrency, _, sleep_ms = self.load
+        if work in BULK:
+            return f"jobs/s in bulk{BULK[work]}, {SDKS[self.client]}, {concurrency:,} at a time"
         unit = {"job": "jobs/s of a worker", "put": "puts/s of a producer", "lock": "lock cycles/s"}
         sleep = f", {sleep_ms} ms" if sleep_ms else ""
         return f"{unit[work]}{sleep}, {SDKS[self.client]}, {concurrency} at a time"
@@ -123,7 +135,9 @@ ROWS = (
     Row("typescript", Load("job", 16, 800, sleep_ms=20), (BULLMQ, RABBITMQ)),
     Row("typescript", Load("job", 100, 2_500, sleep_ms=20), (BULLMQ, RABBITMQ)),
     Row("typescript", ONE_PUT, (BULLMQ, RABBITMQ)),
-    Row("typescript", Load("put", 100, 5_000), (BULLMQ, RABBITMQ)),
+    Row("typescript", Load("put", 100, 15_000), (BULLMQ, RABBITMQ)),
+    Row("typescript", Load("bulk put", 1_000, 50_000), (BULLMQ,)),
+    Row("typescript", Load("dated put", 1_000, 25_000), (BULLMQ,)),
     Row("asyncio", ONE_PUT),
     Row("go", ONE_PUT),
     Row("typescript", ONE_LOCK),
@@ -204,14 +218,15 @@ def measure(
         others = {}
         if RabbitMQ in peers:
             others[RabbitMQ] = _start(RabbitMQ(folder, rng, added), run)
-        for number in range(rounds):
+        for number, with_backlog in itertools.product(range(rounds), (False, True)):
+            rows = [row for row in ROWS if row.load.leaves_backlog == with_backlog]
             with ExitStack() as stack:
                 if SyncedRedis in peers:
                     others[SyncedRedis] = _start(SyncedRedis(folder, rng, added), stack)
                 versions = [
                     _start(Coterie(folder, rng, added, checkout=each), stack) for each in checkouts
                 ]
-                setups = dict.fromkeys(_setups(versions, others))
+                setups = dict.fromkeys(_setups(rows, versions, others))
                 for setup in reversed(setups) if number % 2 else setups:
                     cell = _measure_one(setup, seconds)
                     figures.progress(f"round {number + 1}: {setup}: {cell.per_s:,.0f}/s")
@@ -224,12 +239,18 @@ def _start(contender: Contender, stack: ExitStack) -> Contender:
     return contender
 
 
-def _setups(versions: list[Contender], others: dict[type[Contender], Contender]) -> Iterator[Setup]:
-    for client, load, peers in ROWS:
+def _setups(
+    rows: list[Row], versions: list[Contender], others: dict[type[Contender], Contender]
+) -> Iterator[Setup]:
+    for client, load, peers in rows:
         yield from (
             Setup(others[peer.kind], peer.client, load) for peer in peers if peer.kind in others
         )
-        if peers or len(versions) > 1:
+        if load.work == "dated put":
+            yield Setup(
+                versions[-1], client, load
+            )  # The `putMany` of an earlier version has no dates.
+        elif peers or len(versions) > 1:
             yield from (Setup(version, client, load) for version in versions)
 
 

@@ -38,10 +38,33 @@ async function repeat(send) {
   await Promise.all(Array.from({ length: concurrency }, loop));
 }
 
+const isBulk = plan.work === "bulk put" || plan.work === "dated put";
+const MONTH_MS = 30 * 86_400_000;
+
+/** Put all jobs of the plan, with one call for `concurrency` of them. `put` gets their numbers. */
+async function inBulk(put) {
+  while (finished < bodies.length) {
+    const length = Math.min(concurrency, (finished < plan.warmup ? plan.warmup : bodies.length) - finished);
+    const numbers = Array.from({ length }, (_, at) => finished + at);
+    await put(numbers);
+    numbers.forEach(count);
+  }
+}
+
+/** Return the key of a reminder, and a random delay within the next month. */
+const keyOf = (number) => `reminder-${number}`;
+const someDelayMs = () => 3_600_000 + Math.floor(Math.random() * MONTH_MS);
+
 async function typescript() {
   const client = new library.Client({ endpoints: `127.0.0.1:${port}` });
   if (plan.work === "put") {
     await repeat(() => client.put(queueName, body));
+  } else if (isBulk) {
+    await inBulk((numbers) => {
+      const dates = () => numbers.map(() => new Date(Date.now() + someDelayMs()));
+      const options = plan.work === "dated put" ? { name: "remind", keys: numbers.map(keyOf), dates: dates() } : {};
+      return client.putMany(queueName, numbers.map(() => body), options);
+    });
   } else if (plan.work === "lock") {
     await repeat(async (number) => (await client.lock(`${queueName}-${number}`)).release());
   } else {
@@ -59,6 +82,10 @@ async function bullmq() {
   const queue = new library.Queue(queueName, { connection, defaultJobOptions: { removeOnComplete: true } });
   if (plan.work === "put") {
     await repeat(() => queue.add("job", body));
+  } else if (isBulk) {
+    const plain = () => ({ name: "job", data: body });
+    const dated = (number) => ({ name: "remind", data: body, opts: { jobId: keyOf(number), delay: someDelayMs() } });
+    await inBulk((numbers) => queue.addBulk(numbers.map(plan.work === "dated put" ? dated : plain)));
   } else {
     await queue.addBulk(bodies.map((data) => ({ name: "job", data })));
     const handle = handler(() => worker.close());
