@@ -7,10 +7,12 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"coterie/api"
 )
 
 const (
-	// The cluster never refuses one of combinedMax jobs because their request is too much work.
+	// A node puts combinedMax jobs in one step.
 	combinedMax = 100
 	// With combinedBytesMax, such a request still fits into the window.
 	combinedBytesMax = 32 << 10
@@ -19,7 +21,7 @@ const (
 var (
 	// errAlone means that a put was not combined, and that its caller has to send it.
 	errAlone = errors.New("the put goes alone")
-	// errStartAgain ends the attempts of a request from which a put has been withdrawn.
+	// errStartAgain means that the remaining puts of a request need a new one.
 	errStartAgain = errors.New("a put has left its request")
 )
 
@@ -43,7 +45,7 @@ type combinedPuts struct {
 
 	mu       sync.Mutex
 	waiting  []*combinedPut
-	progress *progress // of the attempts with the current key; nil before the first
+	progress *progress // of the attempts with the current key; nil before them
 }
 
 type combinedPut struct {
@@ -190,13 +192,24 @@ func (c *Client) sendWaiting(ctx context.Context, g *combinedPuts, timeout time.
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	var again []*combinedPut
 	for i, put := range puts {
-		if put.err = refusalIn(answers[i]); put.err == nil {
+		refusal := refusalIn(answers[i])
+		// The rate of a role can allow only some of them at once. The others stay for the next request.
+		if hasCode(refusal, api.ErrTooMuchWork) {
+			if slices.Contains(g.waiting, put) {
+				again = append(again, put)
+			}
+			continue
+		}
+		if put.err = refusal; refusal == nil {
 			put.response = &Response{Status: answers[i].Status, Body: answers[i].Body, Index: response.Index}
 		}
 		close(put.done)
 	}
-	g.waiting = nil
+	if g.waiting, g.progress = again, nil; again != nil {
+		return errStartAgain
+	}
 	return nil
 }
 

@@ -11,6 +11,7 @@ import (
 	"net/http/httptrace"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 
@@ -25,6 +26,7 @@ func allPut(jobs int) string {
 // recording returns a client whose node gets each put request with its number, and the list of their keys and bodies.
 func recording(t *testing.T, respond func(number int, body string) (int, string)) (*Client, *[][2]string) {
 	var requests [][2]string
+	var mu sync.Mutex
 	c := clientOf(t, func(request *http.Request) (int, string) {
 		if request.Method != http.MethodPost {
 			return http.StatusOK, "{}"
@@ -32,6 +34,8 @@ func recording(t *testing.T, respond func(number int, body string) (int, string)
 		conn, _ := net.Pipe()
 		httptrace.ContextClientTrace(request.Context()).GotConn(httptrace.GotConnInfo{Conn: conn})
 		body, _ := io.ReadAll(request.Body)
+		mu.Lock()
+		defer mu.Unlock()
 		requests = append(requests, [2]string{request.Header.Get("Idempotency-Key"), string(body)})
 		return respond(len(requests), string(body))
 	})
@@ -75,20 +79,28 @@ func TestACancelledPutLeavesItsRequestOnlyIfNoAttemptCanTakeEffect(t *testing.T)
 
 func TestAnUnreadableBodyFailsNoOtherPut(t *testing.T) {
 	c, _ := recording(t, func(_ int, body string) (int, string) {
-		if strings.Contains(body, "1e999") {
+		if strings.Contains(body, `"\ud800"`) {
 			return http.StatusBadRequest, `{"code": "bad_request", "field": "body", "definite": true}`
 		}
 		return http.StatusOK, allPut(strings.Count(body, `"body"`))
 	})
-	_, puts := startCombined(c, "1", "1e999")
+	_, puts := startCombined(c, "1", `"\ud800"`)
 	if <-puts[0].done; puts[0].err != errAlone {
 		t.Errorf("got %v", puts[0].err)
 	}
-	jobs := []api.PutJob{{Tube: "a", Body: 1}, {Tube: "b", Body: 2}, {Tube: "a", Body: api.Payload("1e999")}, {Tube: "a", Body: 3}}
+	jobs := []api.PutJob{{Tube: "a", Body: 1}, {Tube: "b", Body: 2}, {Tube: "a", Body: api.Payload(`"\ud800"`)}, {Tube: "a", Body: 3}}
 	results, err := c.PutMany(context.Background(), jobs)
 	for i, result := range results {
 		if (result.Err != nil) != (i == 2) || !errors.Is(err, api.ErrBadRequest) {
 			t.Errorf("jobs[%d]: got %v and %v", i, result.Err, err)
 		}
+	}
+}
+
+func TestPutManyRefusesAnIdempotencyKey(t *testing.T) {
+	c, requests := recording(t, nil)
+	_, err := c.PutMany(t.Context(), []api.PutJob{{Tube: "a", Body: 1}, {Tube: "a", Body: 1, IdempotencyKey: "k"}})
+	if err == nil || !strings.Contains(err.Error(), "jobs[1]: IdempotencyKey") || len(*requests) > 0 {
+		t.Errorf("got %v after %v", err, *requests)
 	}
 }

@@ -6,7 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
+	"sync"
+	"sync/atomic"
 
 	"coterie/api"
 )
@@ -15,8 +16,8 @@ const (
 	jobsMax = 1000
 	// A request may have 100,000 values, and a value with its comma has at least two bytes.
 	jobsBytesMax = 192 << 10
-	// ratePauseMax is how long a client with the lowest rate is refused after a request of PutMany.
-	ratePauseMax = combinedMax * time.Second
+	// PutMany works on this many tubes at the same time.
+	tubesAtOnce = 32
 )
 
 // A PutResult is the job that [Client.PutMany] has put, or its error.
@@ -26,8 +27,8 @@ type PutResult struct {
 }
 
 // PutMany puts jobs, with one request for up to 1,000 jobs of a tube. The jobs of each tube keep their
-// order. It returns a result for each job, and the first error. If a job cannot be encoded, none is put,
-// and there are no results.
+// order. It returns a result for each job, and the first error. If a job cannot be encoded, or has an
+// IdempotencyKey, none is put, and there are no results.
 //
 // It is not atomic: if a job is invalid or refused, the others are put. If a whole request fails, no further
 // one is sent. One call puts no job twice. A second call does, unless the jobs have keys and still exist.
@@ -36,6 +37,9 @@ func (c *Client) PutMany(ctx context.Context, jobs []api.PutJob) ([]PutResult, e
 	bodies, positions := map[string][][]byte{}, map[string][]int{}
 	for i, job := range jobs {
 		body, err := api.Marshal(job)
+		if job.IdempotencyKey != "" {
+			err = errors.New("IdempotencyKey has no effect in PutMany; use Key")
+		}
 		if err != nil {
 			return nil, fmt.Errorf("coterie: invalid jobs[%d]: %w", i, err)
 		}
@@ -46,15 +50,18 @@ func (c *Client) PutMany(ctx context.Context, jobs []api.PutJob) ([]PutResult, e
 	}
 	unsent := noResponse(errors.New("the job was not sent, because an earlier request failed"), false)
 	results := slices.Repeat([]PutResult{{Err: unsent}}, len(jobs))
-	for i, tube := range tubes {
-		own, hasFailed := c.putInto(ctx, tube, bodies[tube], i == 0)
-		for j, result := range own {
-			results[positions[tube][j]] = result
-		}
-		if hasFailed {
-			break
-		}
+	all, turns := &manyPuts{client: c}, make(chan struct{}, tubesAtOnce)
+	var running sync.WaitGroup
+	for _, tube := range tubes {
+		turns <- struct{}{}
+		spawn(&running, func() {
+			defer func() { <-turns }()
+			for i, result := range all.putInto(ctx, tube, bodies[tube]) {
+				results[positions[tube][i]] = result
+			}
+		})
 	}
+	running.Wait()
 	// An earlier job of another tube may not have been sent, but that is not the cause.
 	for i, result := range results {
 		if result.Err != nil && result.Err != error(unsent) {
@@ -64,27 +71,39 @@ func (c *Client) PutMany(ctx context.Context, jobs []api.PutJob) ([]PutResult, e
 	return results, nil
 }
 
+// manyPuts is what the tubes of one PutMany share.
+type manyPuts struct {
+	client    *Client
+	served    atomic.Int64 // counts its requests
+	hasFailed atomic.Bool
+}
+
 // putInto puts the encoded jobs of one tube, with one request after the other, until a whole request fails.
-func (c *Client) putInto(ctx context.Context, tube string, jobs [][]byte, isFirst bool) (results []PutResult, hasFailed bool) {
+func (m *manyPuts) putInto(ctx context.Context, tube string, jobs [][]byte) (results []PutResult) {
 	countMax, aloneUntil := jobsMax, 0
-	for ; len(results) < len(jobs); isFirst = false {
+	for len(results) < len(jobs) && !m.hasFailed.Load() {
 		part := firstThatFit(jobs[len(results):min(len(jobs), len(results)+countMax)])
 		if len(results) < aloneUntil {
 			part = part[:1]
 		}
-		request := putRequest(tube, part)
-		response, err := c.do(ctx, request, c.config.Timeout)
-		if !isFirst && hasCode(err, api.ErrRateLimited) && isDefinite(err) {
-			response, err = c.do(ctx, request, ratePauseMax)
-		}
+		served := m.served.Load()
+		response, err := m.client.Do(ctx, putRequest(tube, part))
 		answers, err := answersOf(response, err, len(part))
-		if isCausedByOneJob(err) && len(part) > 1 {
+		switch {
+		case err == nil:
+			m.served.Add(1)
+		case hasCode(err, api.ErrRateLimited) && isDefinite(err) && m.served.Load() > served:
+			// The other tubes have used up the rate.
+		case isCausedByOneJob(err) && len(part) > 1:
 			aloneUntil = len(results) + len(part)
-		} else if err != nil {
+		case isCausedByOneJob(err):
+			results = append(results, PutResult{Err: err})
+		case hasCode(err, api.ErrBadRequest, api.ErrForbidden) && isDefinite(err):
+			// This is about the tube, so it does not stop the others.
+			return append(results, slices.Repeat([]PutResult{{Err: err}}, len(jobs)-len(results))...)
+		default:
+			m.hasFailed.Store(true)
 			results = append(results, slices.Repeat([]PutResult{{Err: err}}, len(part))...)
-			if !isCausedByOneJob(err) {
-				return results, true
-			}
 		}
 		for i, answer := range answers {
 			var result PutResult
@@ -96,11 +115,11 @@ func (c *Client) putInto(ctx context.Context, tube string, jobs [][]byte, isFirs
 			results = append(results, result)
 		}
 	}
-	return results, false
+	return results
 }
 
 // isCausedByOneJob reports whether a node could not read a request. One body is enough for that, such as
-// raw JSON with the number 1e999.
+// raw JSON with half of a surrogate pair.
 func isCausedByOneJob(err error) bool {
 	reason, _ := detailsOf[struct{ Field string }](err, api.ErrBadRequest)
 	return (reason.Field == "body" || hasCode(err, api.ErrTooLarge)) && isDefinite(err)

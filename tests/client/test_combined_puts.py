@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -15,7 +16,7 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.responses import JobPut
 from coterie.client.rpc.retry import Policy
-from coterie.errors import ClientClosed, CoterieError, NoLeader
+from coterie.errors import ClientClosed, ConnectionLost, CoterieError, NoLeader
 from coterie.testing.served_node import ServedNode
 from tests.client.network import Proxy
 from tests.polling import until
@@ -89,13 +90,14 @@ async def test_no_put_fails_because_of_another(served: ServedNode, client: Async
         put("b", key="k"),
         put("c", name="\n"),
         put("\ud800"),
+        put(json.loads("[" * 600 + "]" * 600)),
         put("d"),
         put("x" * 70_000),
         put("x" * 2_000_000),
         put("e"),
         return_exceptions=True,
     )
-    names = "JobPut DuplicateKey BadRequest UnicodeEncodeError JobPut TooLarge TooLarge JobPut"
+    names = "JobPut DuplicateKey BadRequest UnicodeEncodeError ValueError JobPut TooLarge TooLarge JobPut"
     assert " ".join(type(each).__name__ for each in results) == names
     assert stored(served) == ["a", "d", "e"]
 
@@ -213,6 +215,31 @@ async def test_a_cancel_between_two_attempts_changes_no_request_that_was_sent(
         client._connection._endpoints.failed = lambda _: first.cancel()  # type: ignore[assignment, method-assign]
         assert [each.job for each in await asyncio.gather(*others)] == [2, 3]
     assert stored(served) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("steps", range(1, 5))
+async def test_puts_work_after_a_program_has_cancelled_all_tasks(
+    served: ServedNode, client: AsyncClient, steps: int
+) -> None:
+    """Many programs shut down like this. Their tasks can put a last job, and some may be exempt."""
+
+    async def produce() -> None:
+        try:
+            await client.tube("t").put("a")
+        finally:
+            await client.tube("t").put("last")
+
+    others = asyncio.all_tasks()
+    producer, [exempt] = asyncio.create_task(produce()), start(client, "b")
+    for _ in range(steps):
+        await asyncio.sleep(0)
+    for task in asyncio.all_tasks() - others - {exempt}:
+        if task is producer or "Puts._send" in repr(task):
+            task.cancel()
+    _, result = await asyncio.gather(producer, exempt, return_exceptions=True)
+    assert isinstance(result, JobPut | ConnectionLost)
+    await client.tube("t").put("later")
+    assert {"last", "later"} <= {*stored(served)}
 
 
 async def test_each_put_gets_its_own_copy_of_an_error(

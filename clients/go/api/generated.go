@@ -1352,8 +1352,8 @@ func (o ListJobs) Request() (Request, *JobPage) {
 // PutJobs is the operation POST /v1/tubes/{tube}/jobs/put. Put several jobs into a tube, in their
 // order.
 //
-// A job that is invalid or refused does not affect the others. After the first 100, the remaining jobs
-// can get `too_much_work`; send those again in another request.
+// A job that is invalid or refused does not affect the others. The last jobs can get `too_much_work`;
+// send those again in another request.
 type PutJobs struct {
 	Tube string `json:"-"`
 	// optional; see [Request]

@@ -84,6 +84,22 @@ async def test_a_request_without_a_valid_list_is_refused(api: Api, body: Any) ->
     assert len(api.node.machine.jobs) == 0
 
 
+@pytest.mark.parametrize("value", ["1e999", "-" + "9" * 5_000], ids=["float", "integer"])
+@pytest.mark.parametrize("way", ["http", "channel"])
+async def test_a_number_that_cannot_be_decoded_fails_only_its_job(
+    api: Api, way: str, value: str
+) -> None:
+    jobs = f'"jobs":[{{"body":[1.10]}},{{"body":{{"a":{value}}}}},{{"body":"x"}}]'
+    if way == "http":
+        body = (await api.post(PUT, data=f"{{{jobs}}}".encode())).body
+    else:
+        channel = await ChannelClient.open(api)
+        await channel.socket.send_str(f'[[1,"putJobs",{{"tube":"t",{jobs}}}]]')
+        body = (await channel.next(1))[1]
+    assert [each["status"] for each in body["answers"]] == [201, 400, 201]
+    assert api.node.machine.jobs.store.jobs[1].body == b"[1.10]"
+
+
 async def test_a_long_error_message_is_cut(api: Api) -> None:
     """It would make the command invalid, and so refuse the other jobs."""
     got = await api.post(PUT, {"jobs": [{"body": "x", "é" * 9_000: 1}, {"body": "x"}]})
@@ -97,13 +113,14 @@ async def test_a_repeat_puts_no_job_twice_even_at_a_node_with_other_messages(
     first = await api.post(PUT, body, headers=key)
     bad_request = routes.bad_request
     monkeypatch.setattr(routes, "bad_request", lambda field, _: bad_request(field, "other words"))
-    assert (await api.post(PUT, body, headers=key)).body == first.body
+    stored, invalid = (await api.post(PUT, body, headers=key)).body["answers"]
+    assert (stored, invalid["status"]) == (first.body["answers"][0], 400)
     assert len(api.node.machine.jobs) == 1
 
 
-@pytest.mark.parametrize(("rate", "stored", "pause"), [(10, 100, "10"), (200, 200, "1")])
+@pytest.mark.parametrize("rate", [1, 200])
 async def test_a_rate_counts_jobs_and_a_request_uses_no_more_than_a_second_of_it(
-    make_api: MakeApi, rate: int, stored: int, pause: str
+    make_api: MakeApi, rate: int
 ) -> None:
     api, root = await guarded(make_api, clock=lambda: 0.0)
     ann = await client(root, "ann", "use jobs/t")
@@ -113,9 +130,8 @@ async def test_a_rate_counts_jobs_and_a_request_uses_no_more_than_a_second_of_it
     await root.call("PUT /v1/roles/of-ann", {"rate": rate})
     jobs = [{"body": "x", "priority": number} for number in range(300)]
     answers = (await ann.call(f"POST {PUT}", {"jobs": jobs})).body["answers"]
-    assert [each["status"] for each in answers] == [201] * stored + [413] * (300 - stored)
-    assert (answers[-1]["body"]["code"], answers[-1]["body"]["most"]) == ("too_much_work", stored)
-    assert len(api.node.machine.jobs) == stored
+    assert [each["status"] for each in answers] == [201] * rate + [413] * (300 - rate)
+    assert (answers[-1]["body"]["code"], answers[-1]["body"]["most"]) == ("too_much_work", rate)
+    assert len(api.node.machine.jobs) == rate
     refused = await ann.call(f"POST {PUT}", {"jobs": jobs})
-    assert refused.code == "rate_limited"
-    assert int(refused.headers["Retry-After"]) <= int(pause)
+    assert (refused.code, refused.headers["Retry-After"]) == ("rate_limited", "1")

@@ -14,6 +14,7 @@ from coterie.api.access import SetRole, SetToken
 from coterie.api.batch import Batch, Batched
 from coterie.api.jobs import (
     DeleteJob,
+    DuplicateKey,
     FailJob,
     InvalidJob,
     JobOptions,
@@ -200,7 +201,7 @@ def test_jobs_beyond_the_steps_of_a_request_are_refused() -> None:
 
 
 def test_the_first_jobs_are_never_too_much_work(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Clients combine this many independent puts."""
+    """The puts that a client combines would lose their order."""
     monkeypatch.setattr(limits, "STEPS_PER_REQUEST", 1)
     outcomes = outcomes_of(Drive().one(PutJobs("t", PLAIN, (NewJob(0, b"x"),) * 101)))
     assert [type(one) for one in outcomes] == [JobPut] * 100 + [TooMuchWork]
@@ -213,12 +214,35 @@ def test_the_commands_of_a_batch_share_their_steps() -> None:
     assert len(drive.machine.jobs) < 600
 
 
-def test_a_repeat_gets_the_same_outcomes() -> None:
-    drive, command = Drive(), PutJobs("t", PLAIN, (NewJob(0, b"a", key="k"),) * 2)
+def test_a_repeat_gets_the_same_outcomes_although_little_is_kept() -> None:
+    """Otherwise, a few loads that are run again would fill the table of slots for all clients."""
+    drive, jobs = Drive(), tuple(NewJob(0, b"", key=f"reminder/{at}") for at in range(500))
+    invalid = tuple(InvalidJob(500 + at, "colour", "x" * 400) for at in range(500))
+    drive.one(PutJobs("t", PLAIN, jobs))
+    command = PutJobs("t", PLAIN, (NewJob(0, b"new"), *jobs[1:]), invalid)
     first = drive.one(command, key="~a:1", fingerprint=b"f")
+    assert outcomes_of(first)[-1] == DuplicateKey("t", "reminder/499", 500, "ready")
+    assert drive.machine.requests.key_memory < 2_000
     drive.machine = reloaded(drive.machine)
     assert drive.one(command, key="~a:1", fingerprint=b"f") == first
-    assert len(drive.machine.jobs) == 1
+    assert len(drive.machine.jobs) == 501
+
+
+def test_a_whole_load_can_be_repeated_with_one_request() -> None:
+    drive, jobs = (
+        Drive(),
+        tuple(NewJob(0, b"", key=f"k{at}") for at in range(limits.JOBS_PER_PUT_MAX)),
+    )
+    drive.one(PutJobs("t", PLAIN, jobs))
+    assert {*map(type, outcomes_of(drive.one(PutJobs("t", PLAIN, jobs))))} == {DuplicateKey}
+
+
+def test_the_runs_of_an_outcome_are_limited() -> None:
+    options = JobOptions(), JobOptions(delay_ms=1)
+    outcome = Drive().one(PutJobs("t", options, tuple(NewJob(at % 2, b"") for at in range(1_000))))
+    assert type(outcome) is JobsPut
+    assert len(outcome.runs) <= limits.RUNS_PER_PUT_MAX + 2
+    assert type(outcome.runs[-1].first) is TooMuchWork
 
 
 def test_a_job_must_name_options_that_exist() -> None:

@@ -42,7 +42,7 @@ class RunningAttempt(msgspec.Struct, eq=False):
 
     def end(self, result: RawResponse | AttemptFailed | Exception) -> None:
         """Set the result, and wake the caller."""
-        self.result, self.withdraw, self.is_sent = result, None, None
+        self.result, self.withdraw = result, None
         if self.woken is not None and not self.woken.done():
             self.woken.set_result(self)
             self.woken = None  # No reference cycle.

@@ -163,6 +163,8 @@ class Window:
         return True
 
 
-def count_of(body_bytes: int) -> int:
-    """Return the places of a call with a body of this size."""
-    return min(1 + body_bytes // PLACE_BYTES, _COUNT_MAX)
+def place_of(body_bytes: int, tube: str | None = None, calls: int = 1) -> Place:
+    """Return the place for a request whose body has this size. Several calls can share one, if they are puts."""
+    if body_bytes >= BODY_BYTES_MAX:
+        return Place(_COUNT_MAX, tube, is_large=True)
+    return Place(calls + body_bytes // PLACE_BYTES, tube)

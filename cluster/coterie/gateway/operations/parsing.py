@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Annotated, Any, Final, Generic, TypeVar, cast, get_args, get_type_hints
 from urllib.parse import parse_qsl, unquote_to_bytes
 
@@ -177,6 +177,7 @@ class ListReader(BodyReader[B]):
         super().__init__(kind)
         items, length = get_args(get_type_hints(kind, include_extras=True)[member])
         field: Any = member, Annotated[list[Any], length]
+        self._member = member
         self._unchecked = BodyReader[Any](
             msgspec.defstruct("Unchecked", [field], bases=(Body,), frozen=True)
         )
@@ -186,23 +187,43 @@ class ListReader(BodyReader[B]):
         try:
             return super().read(data, content_type)
         except Problem:
-            return self._check_each(self._unchecked.read(data, content_type))
+            if (fields := self.read_apart(data, content_type)) is None:
+                raise
+            return self.convert(fields)
+
+    def read_apart(self, data: bytes, content_type: str | None) -> dict[str, Any] | None:
+        """Return the fields of JSON with each item read by itself; None if that cannot help.
+
+        One item can make the whole text fail to decode, for example with the number 1e999.
+        """
+        if is_cbor(content_type) or _values_in_json(data) > VALUES_MAX:
+            return None
+        try:
+            texts = msgspec.json.decode(data, type=dict[str, msgspec.Raw])
+            items = msgspec.json.decode(texts.pop(self._member), type=list[msgspec.Raw])
+            fields = {name: msgspec.json.decode(text) for name, text in texts.items()}
+        except (KeyError, ValueError, msgspec.DecodeError, RecursionError):
+            return None
+        self._unchecked.convert({self._member: items})  # Their number, before any of them is read.
+        read = partial(self._item.read, content_type=JSON)
+        return fields | {self._member: [_or_problem(read, bytes(item)) for item in items]}
 
     def convert(self, value: object) -> B:
         try:
             return super().convert(value)
         except Problem:
-            return self._check_each(self._unchecked.convert(value))
+            items = getattr(self._unchecked.convert(value), self._member)
+        convert = self._item.convert
+        checked = [item if type(item) is Problem else _or_problem(convert, item) for item in items]
+        return cast("B", cast("Any", self._kind)(checked))
 
-    def _check_each(self, unchecked: Body) -> B:
-        (items,), checked = msgspec.structs.astuple(unchecked), []
-        for item in items:
-            try:
-                checked.append(self._item.convert(item))
-            except Problem as problem:
-                # Without the traceback, whose frames would make a reference cycle with the request.
-                checked.append(Problem(problem.code, problem.detail, problem.reason))
-        return cast("Any", self._kind)(checked)  # type: ignore[no-any-return]  # an instance of the kind
+
+def _or_problem(parse: Callable[[Any], object], item: object) -> object:
+    try:
+        return parse(item)
+    except Problem as problem:
+        # Without the traceback, whose frames would make a reference cycle with the request.
+        return Problem(problem.code, problem.detail, problem.reason)
 
 
 def bad_request(field: str, detail: str) -> Problem:

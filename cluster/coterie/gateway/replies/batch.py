@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from coterie.api.batch import AnyBody, BatchDone, Batched, BatchRefused, BatchResult
-from coterie.api.jobs import JobPut, JobsPut
+from coterie.api.jobs import JobPut, JobsPut, SameOutcomes
 from coterie.api.schema.base import Outcome
 from coterie.gateway.replies.base import Problem, Reply, Response
 from coterie.gateway.replies.derived import struct_of
@@ -41,14 +41,16 @@ def replies(respond: Callable[[Outcome], Response]) -> Mapping[type[Outcome], Re
         return Response(200, BatchDone([result(single) for single in outcome.outcomes]))
 
     def jobs_put(outcome: JobsPut) -> Response:
-        answers: list[BatchResult] = []
-        for count, first in map(msgspec.structs.astuple, outcome.runs):
-            if type(first) is JobPut:
-                status, tube, state = first.http_status, first.tube, first.state
-                ids = range(first.job, first.job + count)
-                answers += [BatchResult(status, _JOB_PUT(id, tube, state)) for id in ids]
-            else:
-                answers += [result(first)] * count
+        match outcome.runs:
+            case [SameOutcomes(count, JobPut(first, tube, state) as put)]:
+                # The usual case, in a tenth of the time.
+                status = put.http_status
+                answers = [
+                    BatchResult(status, _JOB_PUT(id, tube, state))
+                    for id in range(first, first + count)
+                ]
+            case _:
+                answers = [*map(result, outcome.of_valid_jobs())]
         for one in outcome.invalid:
             problem = Problem("too_large", one.detail)
             if one.field is not None:
