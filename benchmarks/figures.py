@@ -55,7 +55,7 @@ NOT_OPTIMIZED = "built without profile-guided optimization"
 
 
 def python_build() -> str:
-    """Return the package of this Python, or else whether its build was optimized. Debian's is, but does not say so."""
+    """Return the package of this Python, or else whether its build was optimized. Debian's is, although its options do not show that."""
     owner = _output_of(["dpkg-query", "--search", os.path.realpath(sys.executable)])
     if owner is not None and owner.startswith("python3"):
         return f"the package of {platform.freedesktop_os_release()['PRETTY_NAME']}"

@@ -26,7 +26,7 @@ CASES = (
         "idle:1000",
         "keepalive:64",
     ),
-    *("put:64", "beanstalk:64", "gate_admitted:16", "gate_waiting:16", "gate_join:16"),
+    *("put:1", "put:64", "beanstalk:64", "gate_admitted:16", "gate_waiting:16", "gate_join:16"),
 )
 BUDGET = Path(__file__).with_name("budget.json")
 PYTHON = (3, 11)

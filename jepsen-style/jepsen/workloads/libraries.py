@@ -117,10 +117,14 @@ class Libraries(Workload):
         async def put(caller: Client, number: int) -> None:
             job = {"body": f"{caller.name}-{number}", "ttr_ms": TTL_MS}
             command = driver.send({"do": "put", "tube": tube, **job})
-            if caller.rng.random() < 0.1:
-                await asyncio.sleep(caller.rng.choice((0, 0.005, 0.5)))
-                driver.send({"do": "cancel", "of": command})
-            await _record(driver, command, caller, "job.put", tube, job)
+            after_s = caller.rng.choice((0, 0.005, 0.5)) if caller.rng.random() < 0.1 else 3_600
+            cancel = asyncio.get_running_loop().call_later(
+                after_s, driver.send, {"do": "cancel", "of": command}
+            )
+            try:
+                await _record(driver, command, caller, "job.put", tube, job)
+            finally:
+                cancel.cancel()
 
         for number in count():
             if not await client.arena.rest(20 * self.pace_s * client.rng.random()):

@@ -22,6 +22,7 @@ from coterie.api.jobs import (
     JobsPut,
     NewJob,
     PurgeTube,
+    PutJob,
     PutJobs,
     Reserved,
     ReserveJobs,
@@ -243,6 +244,11 @@ def test_the_runs_of_an_outcome_are_limited() -> None:
     assert type(outcome) is JobsPut
     assert len(outcome.runs) <= limits.RUNS_PER_PUT_MAX + 2
     assert type(outcome.runs[-1].first) is TooMuchWork
+
+
+def test_it_has_each_field_of_a_single_put() -> None:
+    fields = {"tube", *JobOptions.__struct_fields__, *NewJob.__struct_fields__} - {"options"}
+    assert fields == {*PutJob.__struct_fields__} - {*PutJob.internal}
 
 
 def test_a_job_must_name_options_that_exist() -> None:
