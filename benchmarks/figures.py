@@ -58,7 +58,8 @@ def python_build() -> str:
     """Return the package of this Python, or else whether its build was optimized. Debian's is, although its options do not show that."""
     owner = _output_of(["dpkg-query", "--search", os.path.realpath(sys.executable)])
     if owner is not None and owner.startswith("python3"):
-        return f"the package of {platform.freedesktop_os_release()['PRETTY_NAME']}"
+        system = platform.freedesktop_os_release()
+        return f"package of {system['ID'].title()} {system.get('VERSION_ID', '')}".strip()
     options = sysconfig.get_config_var("CONFIG_ARGS") or ""
     return (
         "built with profile-guided optimization"

@@ -67,8 +67,11 @@ RABBITMQ = Peer("RabbitMQ, 3 nodes", RabbitMQ, "amqplib")
 PEER_SYSTEMS = (SyncedRedis, RabbitMQ)
 
 
-BULK = {"bulk put": "", "dated put": " with keys, dates"}
-"""The kinds of work that put many jobs with one call, and what their titles say about the jobs."""
+BULK = {
+    "bulk put": "jobs/s put in bulk, {}, {:,} at a time",
+    "dated put": "the same with keys and dates",
+}
+"""The kinds of work that put many jobs with one call, and the titles of their rows."""
 
 
 class Load(NamedTuple):
@@ -108,7 +111,7 @@ class Row(NamedTuple):
     def __str__(self) -> str:
         work, concurrency, _, sleep_ms = self.load
         if work in BULK:
-            return f"jobs/s in bulk{BULK[work]}, {SDKS[self.client]}, {concurrency:,} at a time"
+            return BULK[work].format(SDKS[self.client], concurrency)
         unit = {"job": "jobs/s of a worker", "put": "puts/s of a producer", "lock": "lock cycles/s"}
         sleep = f", {sleep_ms} ms" if sleep_ms else ""
         return f"{unit[work]}{sleep}, {SDKS[self.client]}, {concurrency} at a time"
