@@ -53,7 +53,7 @@ def test_random_plans(first: int) -> None:
 @pytest.mark.parametrize("workload", [*OTHERS, workloads.MIXED])
 def test_all_workloads(workload: str) -> None:
     """Single ones, and all together."""
-    seeds = range(scaled(3 if workload == workloads.MIXED else 1))
+    seeds = range(scaled(6 if workload == workloads.MIXED else 1))
     summary = check([Job(seed, seconds=12.0, workload=workload) for seed in seeds])
     assert summary.counts["acknowledged"] > 10 * len(seeds)
     for name in OTHERS if workload == workloads.MIXED else [workload]:
