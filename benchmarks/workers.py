@@ -97,7 +97,7 @@ class Load(NamedTuple):
 
     @property
     def leaves_backlog(self) -> bool:
-        """Whether it leaves so many jobs that the snapshots of a system would disturb other measurements."""
+        """Whether it leaves a large backlog, whose snapshots would disturb other measurements."""
         return self.work in BULK or (self.work == "put" and self.concurrency > 1)
 
 
