@@ -262,6 +262,28 @@ async def test_new_connections_do_not_wait_for_dns(
             dns.responds.clear()
 
 
+@needs_linux
+async def test_a_channel_skips_an_address_whose_machine_is_off(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A name has the addresses of several nodes. The client must not need HTTP, which comes too late for a lock."""
+    monkeypatch.setattr(channel, "BUSY_NODE_S", 3_600.0)
+    port = int(proxy.endpoint.rpartition(":")[2])
+    # Linux does not respond to new connections while the backlog of a port is full.
+    with (
+        name_server() as dns,
+        socket.create_server(off := ("127.0.0.2", port), backlog=0),
+        socket.create_connection(off),
+    ):
+        dns.responds.set()
+        async with AsyncClient(f"{dns.name}:{port}", timeout_ms=30_000) as client:
+            await client.cluster()
+            dns.addresses = ["127.0.0.2", "127.0.0.1"]
+            await until(lambda: resolver.resolve(dns.name) == dns.addresses)
+            proxy.cut()
+            assert (await client.cluster()).node == "n1"
+
+
 async def test_the_names_of_all_endpoints_are_kept_current(
     node: LocalNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
