@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import sys
 import time
+import zlib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,7 +18,10 @@ from jepsen.tools.debian_programs import TOOLS
 from tests.deploy.files import ROOT
 from tests.deploy.manual import Shell
 
-PACKAGES = "systemd,systemd-sysv,dbus,python3,python3-venv,openssl,dnsmasq-base"
+PACKAGES = (
+    "systemd,systemd-sysv,dbus,python3,python3-venv,openssl,rsync,"
+    "openssh-client,openssh-server,dnsmasq-base,iproute2,procps"
+)
 # The machines have no route to a package index.
 ENVIRON = {
     "PATH": "/usr/local/bin:/usr/sbin:/usr/bin",
@@ -37,10 +41,25 @@ def booted(count: int, scratch: Path) -> Iterator[list[Shell]]:
         )
     private = ["unshare", "--mount", "--net", "--pid", "--fork", "--mount-proc", "--kill-child"]
     arguments = [str(count), _debian(), _wheels(scratch), scratch]
-    with _cgroups() as groups:
+    with _cgroups(f"coterie-{os.getpid()}-{scratch.name}") as groups:
         words = [*private, Path(__file__).with_suffix(".sh"), *arguments, *groups]
         with subprocess.Popen(words, stdin=subprocess.PIPE) as script:
-            yield [_shell(groups[0] / f"h{n + 1}", script) for n in range(count)]
+            machines = [_shell(groups[0] / f"h{n + 1}", script) for n in range(count)]
+            _allow_ssh(machines)
+            yield machines
+
+
+def _allow_ssh(machines: list[Shell]) -> None:
+    """Let root of each machine log in on all of them."""
+    keys = "".join(
+        machine.run("ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519; cat ~/.ssh/*.pub")
+        for machine in machines
+    )
+    for machine in machines:
+        machine.run(
+            "cat > ~/.ssh/authorized_keys; echo StrictHostKeyChecking accept-new > ~/.ssh/config",
+            keys.encode(),
+        )
 
 
 def _shell(group: Path, script: subprocess.Popen[bytes]) -> Shell:
@@ -64,7 +83,7 @@ def _shell(group: Path, script: subprocess.Popen[bytes]) -> Shell:
 
 def _debian() -> Path:
     """Return the files of a minimal Debian 12, which are kept for the next run."""
-    root, partial = TOOLS / "debian", TOOLS / "debian.partial"
+    root, partial = TOOLS / f"debian-{zlib.crc32(PACKAGES.encode()):x}", TOOLS / "debian.partial"
     if not root.exists():
         shutil.rmtree(partial, ignore_errors=True)
         options = ["--variant=minbase", f"--include={PACKAGES}"]
@@ -90,16 +109,14 @@ def _wheels(scratch: Path) -> Path:
 
 
 @contextlib.contextmanager
-def _cgroups() -> Iterator[list[Path]]:
+def _cgroups(name: str) -> Iterator[list[Path]]:
     """Make a child of this process's control group in each hierarchy that systemd uses."""
     mounts, groups = Path("/sys/fs/cgroup"), []
     folders = {"name=systemd": "systemd", "": "unified" if (mounts / "unified").exists() else ""}
     for line in Path("/proc/self/cgroup").read_text().splitlines():
         _, controllers, path = line.split(":", 2)
         if controllers in folders:
-            groups.append(
-                mounts / folders[controllers] / path.lstrip("/") / f"coterie-{os.getpid()}"
-            )
+            groups.append(mounts / folders[controllers] / path.lstrip("/") / name)
             groups[-1].mkdir()
     try:
         yield groups

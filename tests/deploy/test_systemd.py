@@ -14,6 +14,7 @@ import pytest
 from coterie import app
 from coterie.cli.admin import backup
 from coterie.cli.admin.serve import command
+from coterie.cli.run import worker
 from coterie.config.settings import DEFAULTS
 from tests.deploy.files import DEPLOY, example_node
 
@@ -57,8 +58,9 @@ def test_the_unit_is_valid(unit: Path) -> None:
     assert ended.returncode == 0 and unit.name not in ended.stderr, ended.stderr
 
 
+@pytest.mark.parametrize("unit", ["coterie.service", "coterie-backup.service"], indirect=True)
 def test_the_unit_has_a_low_exposure(unit: Path) -> None:
-    """On the scale of systemd-analyze, from 0 to 10."""
+    """On the scale of systemd-analyze, from 0 to 10. What a worker needs depends on the user's code."""
     ended = analyze("security", "--offline=true", "--no-pager", unit=unit)
     if "unrecognized option" in ended.stderr:
         pytest.skip("this systemd-analyze cannot look at files")
@@ -102,3 +104,13 @@ def test_only_incurable_errors_prevent_restarts() -> None:
     codes = service()["RestartPreventExitStatus"].split()
     assert list(map(int, codes)) == [app.EXIT_SETTINGS, app.EXIT_DATA]
     assert service()["Restart"] == "always"
+
+
+def test_the_unit_of_a_worker_lets_its_jobs_finish() -> None:
+    """`on_systemd.py` tests the stop with a real systemd."""
+    unit = service(DEPLOY / "shop-worker.service")
+    _, verb, *rest = shlex.split(unit["ExecStart"])
+    assert verb == "worker"
+    given = worker.command.make_context(verb, rest).params
+    assert int(unit["TimeoutStopSec"]) * 1000 > given["grace_ms"] + 10_000
+    assert (unit["KillMode"], unit["OOMPolicy"]) == ("mixed", "continue")
