@@ -146,7 +146,6 @@ nav:
           - dashboard.md
           - opentelemetry.md
           - rehearsal.md
-          - kubernetes-restore.md
       - Migration:
           - migration/index.md
           - migration/beanstalkd.md

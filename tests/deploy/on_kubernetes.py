@@ -83,8 +83,8 @@ def test_a_lock_outlasts_maintenance_and_a_backup_is_restored(shell: Shell) -> N
         shell.follow("containers.md#remove")
         assert shop.put() == 2
 
-    shell.follow("kubernetes-restore.md#reader", {BACKUP: backup})
-    shell.follow("kubernetes-restore.md#empty")
-    shell.follow("kubernetes-restore.md#restore", {BACKUP: backup})
-    shell.follow("kubernetes-restore.md#check")
+    shell.follow("containers.md#reader", {BACKUP: backup})
+    shell.follow("containers.md#empty")
+    shell.follow("containers.md#restore", {BACKUP: backup})
+    shell.follow("containers.md#check")
     shop.check_restored(token)

@@ -34,7 +34,7 @@ def test_the_documentation_has_the_right_ports() -> None:
         assert f"| `{key}` ({DEFAULTS[key].port}) |" in text_of("access.md")
 
 
-@pytest.mark.parametrize("page", ["systemd.md", "containers.md", "kubernetes-restore.md"])
+@pytest.mark.parametrize("page", ["systemd.md", "containers.md"])
 def test_deploy_test_runs_the_commands_of_the_manual(page: str) -> None:
     """Except for those with toxiproxy, whose image it lacks: see test_cut.py."""
     tests = "".join(file.read_text() for file in Path(__file__).parent.glob("on_*.py"))

@@ -22,7 +22,7 @@ PAGES = ROOT / "docs" / "pages"
 # Pages whose examples are tested elsewhere: in tests/testing (pytest plugin),
 # tests/integration/recipes, tests/integration/clients, tests/deploy, and tests/docs (generated pages).
 ELSEWHERE = re.compile(
-    r"testing\.md|rehearsal\.md|kubernetes-restore\.md|tutorials/sale\.md|recipes/.*"
+    r"testing\.md|rehearsal\.md|tutorials/sale\.md|recipes/.*"
     r"|reference/(cli/.*|python/.*|(channel|http|metrics|settings)\.md)|go\.md|typescript\.md"
 )
 
