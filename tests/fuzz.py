@@ -26,8 +26,8 @@ from coterie.fronts.gate import cookies
 from coterie.fronts.gohttp import durations, queries
 from coterie.fronts.goyaad.rpc import BrokenStream, RpcReader
 from coterie.fronts.postgres import values, wire
+from coterie.fronts.postgres.errors import SqlError
 from coterie.fronts.postgres.sql import parse as parse_sql
-from coterie.fronts.sessionlock.errors import SqlError
 from coterie.gateway import replies
 from coterie.gateway.channel import messages as items
 from coterie.gateway.credentials import passes

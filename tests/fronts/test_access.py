@@ -43,7 +43,6 @@ HTTP_WRITES = {
     "ticketd": ("POST", "/api/v1/sessions"),
     "sync": ("GET", "/fifo/new"),
     "session-queue": ("POST", "/join"),
-    "session-lock": ("POST", "/start_session"),
 }
 
 
@@ -71,11 +70,12 @@ async def beanstalk_with(node: LocalNode, *rights: str) -> AsyncIterator[Beansta
             await client.close()
 
 
-@pytest.mark.parametrize("name", registry.RIGHTS)
-def test_the_right_in_the_guide_allows_every_command_of_a_front(name: str) -> None:
+@pytest.mark.parametrize(
+    ("name", "right"), [*registry.RIGHTS.items(), ("postgres", "use tasks/mydb")]
+)
+def test_the_right_in_the_guide_allows_every_command_of_a_front(name: str, right: str) -> None:
     """These are the commands that its modules import."""
-    right = registry.RIGHTS[name]
-    guide = GUIDES / f"{name.replace('session-lock', 'go-session-lock')}.md"
+    guide = GUIDES / f"{name.replace('postgres', 'go-session-lock')}.md"
     assert f"`{right}`" in guide.read_text(encoding="utf-8")
     package = f"coterie.fronts.{registry.MODULES[name].partition('.')[0]}"
     found = (each.name for each in pkgutil.walk_packages(fronts.__path__, "coterie.fronts."))
@@ -210,14 +210,18 @@ async def test_a_full_cluster_is_reported_at_once() -> None:
         await NodeClient(node, timeout_s=3_600).execute(PutJob("t", b""))
 
 
-async def test_session_lock_over_http_reports_a_missing_right() -> None:
-    """With status 403, and the same SQLSTATE as for PostgreSQL drivers."""
+async def test_a_postgres_user_can_use_only_the_pools_of_its_rights() -> None:
     node = LocalNode()
-    async with asking(guarded("session-lock", node, "use tasks/mail"), node) as api:
-        tasks = {"tasks": [{"id": 1}]}
-        assert (await api.call("POST", "/mail/add_tasks", json=tasks)).status == 204
-        refused = await api.call("POST", "/other/add_tasks", json=tasks)
-        assert (refused.status, json.loads(refused.body)["sqlstate"]) == (403, "42501")
+    node.carry_out(SetRole("mail", ("use tasks/mail",)))
+    node.carry_out(SetToken("of-ann", hashlib.sha256(b"s").hexdigest(), "ann", ("mail",)))
+    async with (
+        started(guarded("postgres", node)) as front,
+        await connected(front, database="mail", password="ct_of-ann_s") as mail,
+        await connected(front, database="other", password="ct_of-ann_s") as other,
+    ):
+        await mail.execute("SELECT add_tasks('{1}')")
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            await other.execute("SELECT add_tasks('{1}')")
 
 
 async def test_the_password_of_a_postgres_user_is_a_token(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from psycopg import errors, sql
 
-from coterie.errors import NoLeader, Timeout
+from coterie.errors import NoLeader, ShuttingDown, Timeout
 from coterie.fronts.postgres import connection, wire
 from coterie.fronts.postgres.front import PostgresFront
 from coterie.fronts.postgres.functions import parse_columns
@@ -388,6 +388,10 @@ class TestDriver:
             with pytest.raises(psycopg.Error) as raised:
                 await one(db, "SELECT start_session()")
             assert raised.value.sqlstate == "08007"
+            node.fail_with = ShuttingDown("going")
+            with pytest.raises(psycopg.Error) as raised:
+                await one(db, "SELECT start_session()")
+            assert raised.value.sqlstate == "57P03"
             node.fail_with = NoLeader("nobody")
             asking = asyncio.create_task(one(db, "SELECT start_session()"))
             await asyncio.sleep(0)

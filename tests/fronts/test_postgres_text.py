@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie.fronts.postgres import values
+from coterie.fronts.postgres.errors import SqlError
 from coterie.fronts.postgres.sql import (
     TOKENS_MAX,
     ArrayLiteral,
@@ -26,7 +27,6 @@ from coterie.fronts.postgres.sql import (
 )
 from coterie.fronts.postgres.values import INT4, INT8, INT8S, TEXT, TEXTS
 from coterie.fronts.postgres.wire import Malformed, MessageReader
-from coterie.fronts.sessionlock.errors import SqlError
 
 WORK = FunctionCall("get_work", (Parameter(1), Parameter(2)))
 

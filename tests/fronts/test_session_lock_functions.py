@@ -5,19 +5,20 @@ from __future__ import annotations
 import pytest
 
 from coterie.api import limits
-from coterie.fronts.sessionlock.errors import SqlError
-from coterie.fronts.sessionlock.functions import POOL, SessionLock
+from coterie.fronts.postgres.errors import SqlError
+from coterie.fronts.postgres.sessionlock import SessionLock
 from coterie.testing.local_node import LocalNode
 from coterie.wire import commands
 from tests.fronts.context import context_of
 
+POOL = "mydb"
 TWO_MINUTES_MS = 120_000
 
 
 def made() -> tuple[LocalNode, SessionLock]:
     """Return a node, and the functions."""
     node = LocalNode()
-    return node, SessionLock(context_of(node).client)
+    return node, SessionLock(context_of(node).client, POOL)
 
 
 async def given(calls: SessionLock, session: int, cap: int | None = None) -> list[str]:
@@ -35,7 +36,7 @@ async def test_numbers_of_sessions_increase() -> None:
     node, calls = made()
     first, second = await calls.start_session(), await calls.start_session()
     assert 0 < first < second
-    await SessionLock(context_of(node).client).bump_session(first)
+    await SessionLock(context_of(node).client, POOL).bump_session(first)
 
 
 @pytest.mark.parametrize("limit", ["WORKERS_PER_POOL_MAX", "POOLS_MAX"])

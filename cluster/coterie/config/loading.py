@@ -86,7 +86,7 @@ def load(
         file = Path(environ[ENVIRONMENT_PREFIX + "CONFIG"])
     table = {} if file is None else _read_table(file, problems)
     problems.extend(
-        f"{key} (file {file}) is an unknown setting{_did_you_mean(key)}"
+        f"{key} (file {file}) is an unknown setting{_hint_for(key)}"
         for key in sorted(table.keys() - DEFAULTS.keys())
     )
     warnings.extend(_misspelt(environ))
@@ -339,12 +339,15 @@ def _misspelt(environ: Mapping[str, str]) -> list[str]:
         key = variable.removeprefix(ENVIRONMENT_PREFIX).lower()
         if key == variable.lower() or key in DEFAULTS or key.upper() in OTHER_VARIABLES:
             continue
-        if hint := _did_you_mean(key, ENVIRONMENT_PREFIX):
+        if hint := _hint_for(key, ENVIRONMENT_PREFIX):
             found.append(f"{variable} is an unknown setting and was ignored{hint}")
     return found
 
 
-def _did_you_mean(key: str, prefix: str = "") -> str:
+def _hint_for(key: str, prefix: str = "") -> str:
+    """Return the end of the message about an unknown setting; empty if no setting is similar."""
+    if key == "front_session_lock":
+        return "; this front was removed, so delete the setting, and use front_postgres for go-session-lock"
     near = difflib.get_close_matches(key, DEFAULTS, n=1, cutoff=0.7)
     if not near:
         return ""

@@ -50,7 +50,6 @@ FRONTS = {
     "session-queue": "front_session_queue",
     "goyaad": "front_goyaad",
     "beanstalkd": "front_beanstalkd",
-    "session-lock": "front_session_lock",
     "postgres": "front_postgres",
     "gate": "front_gate",
 }
@@ -258,9 +257,6 @@ class Config:
     front_beanstalkd: Address | None = setting(ADDRESS, None, "address for clients of beanstalkd")
     front_beanstalkd_job_bytes_max: int = setting(
         size(0, 2**20), 65_535, "beanstalkd: maximum size of a job body (its -z)"
-    )
-    front_session_lock: Address | None = setting(
-        ADDRESS, None, "address for go-session-lock's functions over HTTP"
     )
     front_postgres: Address | None = setting(
         ADDRESS, None, "address for the same functions for PostgreSQL drivers"

@@ -14,7 +14,6 @@ MODULES = {
     "session-queue": "sessionqueue",
     "goyaad": "goyaad.front",
     "beanstalkd": "beanstalkd.server",
-    "session-lock": "sessionlock.http",
     "postgres": "postgres.front",
     "gate": "gate.front",
 }
@@ -26,7 +25,6 @@ KINDS = {
     "session-queue": "rooms",
     "goyaad": "jobs",
     "beanstalkd": "jobs",
-    "session-lock": "tasks",
     "postgres": "tasks",
     "gate": "rooms",
 }
@@ -38,7 +36,6 @@ RIGHTS = {
     "session-queue": "admin rooms/session-queue",
     "goyaad": "use jobs/default",
     "beanstalkd": "admin jobs",
-    "session-lock": "use tasks",
 }
 """The right of `front_role` that allows all requests of a front. Users of `postgres` have their own."""
 

@@ -33,7 +33,7 @@ async def test_the_tutorial_works(
     async with started(new_folder("sale"), fronts=["gate"]) as cluster:
         place, variables = place_of(cluster), {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
         gates = (member.fronts["gate"].port for member in cluster.members.values())
-        ports = Place(site | {f"737{at}": str(port) for at, port in enumerate(gates, 1)})
+        ports = Place(site | {f"736{at}": str(port) for at, port in enumerate(gates, 1)})
         (checkout / GATE).parent.mkdir(parents=True)
         (checkout / GATE).write_text(ports.here((ROOT / GATE).read_text()))
         try:

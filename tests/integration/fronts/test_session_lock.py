@@ -7,7 +7,6 @@ import itertools
 from collections.abc import Iterable
 from typing import Any
 
-import aiohttp
 import msgspec
 import psycopg
 import pytest
@@ -59,12 +58,10 @@ async def test_clients_can_use_any_node(cluster: FrontCluster) -> None:
         await db.execute("SELECT bump_session(%s)", (session,))
         cursor = await db.execute("SELECT * FROM get_work(%s, 2)", (session,))
         assert await cursor.fetchall() == [(1, None), (2, None)]
-    base = f"http://{cluster.at(third, 'session-lock')}/everywhere"
-    async with aiohttp.ClientSession() as http:
-        async with http.post(f"{base}/finish_tasks", json={"ids": [1]}) as answer:
-            assert answer.status == 204
-        async with http.post(f"{base}/get_work", json={"session_id": session}) as answer:
-            assert await answer.json() == {"tasks": [{"id": id, "data": None} for id in ("2", "3")]}
+    async with await driver(cluster, third, "everywhere") as db:
+        await db.execute("SELECT finish_tasks('{1}')")
+        cursor = await db.execute("SELECT * FROM get_work(%s, NULL)", (session,))
+        assert await cursor.fetchall() == [(2, None), (3, None)]
     async with await driver(cluster, first, "everywhere") as db:
         await db.execute("SELECT end_session(%s)", (session,))
         with pytest.raises(psycopg.Error) as raised:

@@ -74,7 +74,7 @@ async def running_proxy(
     authority.configure_trust(trust)
     with contextlib.ExitStack() as claims:
         port, tls_port = claimed_ports(2, claims)
-        names = {f"737{number}": str(one) for number, one in enumerate(gates, 1)}
+        names = {f"736{number}": str(one) for number, one in enumerate(gates, 1)}
         names |= {"8000": str(site), "8080": str(port), "8443": str(tls_port), **(changes or {})}
         text = Place(names).here((RECIPES / "gate" / PROXIES[proxy]).read_text())
         text = re.sub(f"#({'|'.join(options)}): ", "", text)

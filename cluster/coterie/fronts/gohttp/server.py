@@ -73,7 +73,7 @@ class GoServer:
             of the connection, the request is cancelled, as with Go's `Request.Context`. Other
             requests still get their responses; if this is set, only within HALF_CLOSED_S.
         write_timeout_s: how long a client may take to read a response.
-        body_bytes_max: the response to a longer body is `too_large`.
+        body_bytes_max: a longer body is refused with status 413.
         refusal: returns why a request is refused with status 403, or None.
         health_checks: paths that are served even if there are too many connections.
         trusted_proxies: their header fields name the address of a client.
@@ -91,7 +91,6 @@ class GoServer:
         waits: Callable[[str], bool] | None = None,
         write_timeout_s: float = WRITE_TIMEOUT_S,
         body_bytes_max: int = FORM_BYTES_MAX,
-        too_large: GoResponse = TOO_LARGE,
         refusal: Callable[[RequestHead], str | None] = lambda _: None,
         health_checks: Container[str] = (),
         trusted_proxies: Networks = (),
@@ -101,7 +100,6 @@ class GoServer:
         self._serve = serve
         self._waits = waits
         self._body_bytes_max = body_bytes_max
-        self._too_large = too_large
         self._refusal = refusal
         self._health_checks = health_checks
         self._settings = HttpSettings(
@@ -215,7 +213,7 @@ class GoServer:
             # Clients retry if the connection is closed; many of them exit after an error status.
             return None
         if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
-            return _encode(self._too_large)
+            return _encode(TOO_LARGE)
         return _encode(text_response(f"{status.value} {status.phrase}", status))
 
     def is_health_check(self, head: RequestHead) -> bool:

@@ -6,6 +6,8 @@ This is not a database: it supports only the statements that programs with go-se
     connection.py  one connection
     statements.py  preparing and running statements
     functions.py   functions that can be called
+    sessionlock.py those of go-session-lock, as commands on sessions and tasks
+    errors.py      errors with their SQLSTATE
     sql.py         SQL parser
     values.py      types, and their text and binary formats
     wire.py        messages of the protocol 3.0

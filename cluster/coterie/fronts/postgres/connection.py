@@ -12,11 +12,11 @@ from typing import Any, Final
 
 from coterie.errors import Refused
 from coterie.fronts.postgres import sql, values, wire
+from coterie.fronts.postgres.errors import SqlError
 from coterie.fronts.postgres.functions import VERSION, ConnectionInfo, Functions, Result, Row
 from coterie.fronts.postgres.sql import Control
 from coterie.fronts.postgres.statements import Prepared, Statements
 from coterie.fronts.postgres.wire import Bind, Column, Malformed
-from coterie.fronts.sessionlock.errors import SqlError
 from coterie.fronts.shared.tcp import READ_BYTES, ClientReader
 from coterie.net.tls import lacks_certificate
 from coterie.net.tls_transport import TlsTransport

@@ -8,7 +8,7 @@ from typing import Final
 from coterie.config.settings import Config
 from coterie.fronts.postgres.connection import ConnectionHooks, PostgresConnection
 from coterie.fronts.postgres.functions import ConnectionInfo, Functions, parse_columns
-from coterie.fronts.sessionlock.functions import SessionLock
+from coterie.fronts.postgres.sessionlock import SessionLock
 from coterie.fronts.shared.front import Front, FrontContext
 from coterie.fronts.shared.tcp import ClientReader, TcpServer
 from coterie.wire.commands import is_name

@@ -1,4 +1,4 @@
-"""The functions of go-session-lock (see `sessionlock/functions.py`), and those that drivers use.
+"""The functions of go-session-lock (see `sessionlock.py`), and those that drivers use.
 
 Programs read tasks as rows of their own type `session_task`, whose columns are a setting: `id` is the
 id of the task, `data` is its data, and any other column is a field of the data, which must then be a
@@ -15,10 +15,10 @@ import msgspec
 
 from coterie.api.tasks import AssignedTask
 from coterie.fronts.postgres import values
+from coterie.fronts.postgres.errors import SqlError
+from coterie.fronts.postgres.sessionlock import SessionLock, session_not_found
 from coterie.fronts.postgres.values import INT4, INT8, INT8S, TEXT, TEXTS, TYPES, VOID, Type
 from coterie.fronts.postgres.wire import Column
-from coterie.fronts.sessionlock.errors import SqlError
-from coterie.fronts.sessionlock.functions import SessionLock, session_not_found
 
 VERSION: Final = "14.0"
 """The version of PostgreSQL that is reported to drivers."""

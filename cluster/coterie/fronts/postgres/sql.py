@@ -18,7 +18,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
-from coterie.fronts.sessionlock.errors import SqlError
+from coterie.fronts.postgres.errors import SqlError
 
 T = TypeVar("T")
 

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from coterie.fronts.postgres import sql, values
+from coterie.fronts.postgres.errors import SqlError
 from coterie.fronts.postgres.functions import Function, Functions, Row, column_of
 from coterie.fronts.postgres.sql import (
     SUPPORTED_HINT,
@@ -20,7 +21,6 @@ from coterie.fronts.postgres.sql import (
 )
 from coterie.fronts.postgres.values import BY_NAME, INT4, INT8, TEXT, TYPES, UNKNOWN
 from coterie.fronts.postgres.wire import Column
-from coterie.fronts.sessionlock.errors import SqlError
 
 PARAMETERS_MAX: Final = 100
 

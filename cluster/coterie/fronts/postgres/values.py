@@ -6,7 +6,7 @@ import re
 import struct
 from typing import Any, Final, NamedTuple
 
-from coterie.fronts.sessionlock.errors import SqlError
+from coterie.fronts.postgres.errors import SqlError
 
 INT2, INT4, INT8, TEXT, VARCHAR, UNKNOWN, BOOL, VOID, NUMERIC = (
     21, 23, 20, 25, 1043, 705, 16, 2278, 1700,

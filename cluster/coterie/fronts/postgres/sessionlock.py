@@ -5,7 +5,7 @@ Source: the plpgsql functions of promoboxx/go-session-lock.
 A session is a native session with a TTL of two minutes. Its number is the token with which it was
 opened, so that every node can compute the native id. A session joins the pool when it starts, because
 the original includes every session when it divides the work. Each function is one command, and
-therefore atomic, except for very many tasks. Tasks are native tasks: `GET /v1/pools/session-lock`
+therefore atomic, except for very many tasks. Tasks are native tasks: `GET /v1/pools/DATABASE`
 shows who works on them.
 """
 
@@ -36,13 +36,10 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.errors import CoterieError, Refused
-from coterie.fronts.sessionlock.errors import SqlError
+from coterie.fronts.postgres.errors import SqlError
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.machine.primitives.tasks.pools import TaskPool
 from coterie.wire.commands import is_name
-
-POOL: Final = "session-lock"
-"""The default pool."""
 
 TTL_MS: Final = 2 * 60 * 1000 + 1
 """In the original, a session is still valid after exactly two minutes."""
@@ -64,7 +61,7 @@ T = TypeVar("T")
 class SessionLock:
     """The five functions and `add_tasks`, for one pool. All of them raise SqlError."""
 
-    def __init__(self, client: NodeClient, pool: str = POOL):
+    def __init__(self, client: NodeClient, pool: str):
         self._client = client
         self._pool = pool
         # Numbers of sessions are easy to guess, so the ids must also name the principal.
