@@ -113,7 +113,7 @@ class TestDev:
     """`coterie dev`, which `make run` starts."""
 
     async def test_a_restart_keeps_the_data(self, tmp_path: Path) -> None:
-        """It prints the dashboard first, the README's first request, and one address for each front."""
+        """It prints the dashboard first, the README's first request, and the fronts in one line."""
         base = free_base()
         given = dev_arguments(tmp_path / "data", base)
         async with coterie(*given) as process:
@@ -121,7 +121,8 @@ class TestDev:
             for number in range(3):
                 assert f"http://127.0.0.1:{base + number}" in shown
             assert shown.startswith(f"Dashboard: http://127.0.0.1:{base}/\n")
-            assert re.findall(r"(?m)^(\S+) +127\.0\.0\.1:\d+$", shown) == list(MODULES)
+            ports = (f"{name} {base + 20 + 10 * row}" for row, name in enumerate(MODULES))
+            assert f"other ports of n1: {', '.join(ports)}" in shown.splitlines()
             [request] = re.findall(r"curl .*", shown)
             in_readme = re.findall(r"\$ (curl .*)", (ROOT / "README.md").read_text("utf-8"))[0]
             assert request == in_readme.replace("7102", str(base + 1))

@@ -235,12 +235,8 @@ def welcome(cluster: LocalCluster, state: ClusterView) -> str:
         f"API reference: {first.url}/docs",
     ]
     if first.fronts:
-        fronts = [(name, str(address)) for name, address in first.fronts.items()]
-        lines += [
-            "",
-            f"Fronts of {first.name}, for unchanged clients of other systems and for proxies:",
-            table(("FRONT", "ADDRESS"), fronts),
-        ]
+        ports = ", ".join(f"{name} {address.port}" for name, address in first.fronts.items())
+        lines.append(f"other ports of {first.name}: {ports}")
     return "\n".join((*lines, "", "Ctrl-C stops all nodes."))
 
 
