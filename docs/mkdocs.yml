@@ -106,6 +106,7 @@ nav:
       - A ticket sale: tutorials/sale.md
   - Guides:
       - choosing.md
+      - migration/celery.md
       - Background work:
           - functions.md
           - primitives/jobs.md
