@@ -67,7 +67,7 @@ test: ## primitives, fronts, SDK, command line, a few simulated clusters and a r
 	@$(TESTS) $(SELECT_test) $(ARGS)
 
 .PHONY: check
-check: $(DJANGO) ## lint, types, imports, and all other short tests, also of Django, Go and TypeScript
+check: $(DJANGO) ## lint, types, imports, and all other short tests: also Django, Go, TypeScript, and a partition with toxiproxy
 	@$(MAKE) --no-print-directory --jobs=2 $(OUTPUT_SYNC) $(VENV)/.bytecode-check lint types contracts
 	@$(TESTS) $(SELECT_check) $(ARGS)
 

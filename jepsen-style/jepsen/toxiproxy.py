@@ -25,7 +25,7 @@ Address = tuple[str, int]
 Stream = Literal["upstream", "downstream"]
 
 HOST = "127.0.0.1"
-START_DEADLINE_S = 20.0
+START_DEADLINE_S = 60.0
 START_TRIES = 5
 
 

@@ -77,6 +77,11 @@ class Reply:
         return self.body.get("code")
 
     @property
+    def is_unavailable(self) -> bool:
+        """Return whether the request was refused or has timed out, so that it can be repeated."""
+        return self.status in {503, 504} and self.body["retryable"] is True
+
+    @property
     def index(self) -> int:
         return int(self.headers["Coterie-Index"])
 

@@ -1,7 +1,7 @@
 """Partitions in one or both directions, slow connections, and lost data.
 
 All connections between nodes pass through toxiproxy. Without it, these tests are skipped; with
-CI=true, they fail.
+CI=true, they fail. `make check` runs one more partition, in test_short_partition.py.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ async def test_a_leader_without_peers_returns_no_stale_data(
         assert _is_no_leader(late)
         assert late.body["definite"] is True
         early = await caught
-        assert _is_unavailable(early)
+        assert early.is_unavailable
         assert early.body["definite"] is False
         stale = await cluster.get(old, path_of("locks", lock) + "?consistency=stale")
         assert _holders(stale) == [(first, holds[0].token)]
@@ -90,28 +90,6 @@ async def test_a_leader_without_peers_returns_no_stale_data(
     await cluster.agree()
 
 
-async def test_a_leader_that_cannot_send_is_replaced(cluster: Cluster) -> None:
-    """It still receives data, such as the name of the next leader."""
-    lock = "mute"
-    old, others = await cluster.roles()
-    session = await cluster.open_session(old)
-    for other in others:
-        await cluster.cut(old, other)
-    new = await cluster.leader(*others)
-    token = await cluster.granted(new, lock, session)
-    for reply in await asyncio.gather(
-        cluster.acquire(old, f"{lock}/late", session, key="mute"),
-        cluster.get(old, path_of("locks", lock)),
-    ):
-        assert _is_unavailable(reply), reply
-    await cluster.network.repair_all()
-    again = await cluster.acquire(new, f"{lock}/late", session, key="mute")
-    assert again.status == 200, again
-    assert again.body["token"] > token
-    await cluster.agree()
-    assert await cluster.holders(old, lock) == [(session, token)]
-
-
 async def test_a_leader_that_receives_nothing_steps_down(cluster: Cluster) -> None:
     """Although the others receive its heartbeats."""
     lock = "deaf"
@@ -125,7 +103,7 @@ async def test_a_leader_that_receives_nothing_steps_down(cluster: Cluster) -> No
         new = await cluster.leader(*others, other_than=old)
         await leave(cluster, new, holds[0])
         holds.append(await hold(cluster, new, lock, second))
-        await reads.until(_is_unavailable)
+        await reads.until(lambda reply: reply.is_unavailable)
         await cluster.network.repair_all()
         await reads.until(lambda reply: reply.status == 200)
     reads.check(holds)
@@ -171,7 +149,7 @@ async def test_writes_in_a_minority(cluster: Cluster) -> None:
     asked = [cluster.acquire(minority, name, session, key=name) for name in names[4:]]
     replies += await asyncio.gather(*asked)
     for reply in replies:
-        assert _is_unavailable(reply), reply
+        assert reply.is_unavailable, reply
     assert all(_is_no_leader(reply) and reply.body["definite"] for reply in replies[4:]), replies
     await cluster.network.repair_all()
     await cluster.agree()
@@ -199,7 +177,7 @@ async def test_a_follower_with_one_blocked_direction(cluster: Cluster, way: str)
     session = await cluster.open_session(leader)
     # Without new entries, its log is current, but it must not get any votes.
     reply = await cluster.acquire(half, f"{lock}/{session}", session, key=session)
-    assert _is_unavailable(reply), reply
+    assert reply.is_unavailable, reply
     await asyncio.sleep(CANDIDATE_S)
     async with Load(cluster, clients=4, locks=2, asked=(leader, other)) as load:
         await load.grow(20)
@@ -218,7 +196,7 @@ async def test_a_bridge_does_not_depose_the_leader(cluster: Cluster) -> None:
     await cluster.cut(apart, leader)
     # It requests votes with a current log, but the third node has a leader.
     reply = await cluster.get(apart, "/v1/locks/anything")
-    assert _is_unavailable(reply), reply
+    assert reply.is_unavailable, reply
     await asyncio.sleep(CANDIDATE_S)
     async with Load(cluster, clients=4, locks=2, asked=(leader, bridge)) as load:
         await load.grow(20)
@@ -243,7 +221,7 @@ async def test_a_ring_of_blocked_directions_has_no_leader(cluster: Cluster) -> N
     asked = [cluster.acquire(name, f"{lock}/{name}", session, key=f"ring-{name}") for name in NAMES]
     reads = [cluster.get(name, path_of("locks", lock)) for name in NAMES]
     for reply in await asyncio.gather(*asked, *reads):
-        assert _is_unavailable(reply), reply
+        assert reply.is_unavailable, reply
     await cluster.network.repair_all()
     await cluster.leader()
     for name in NAMES:
@@ -328,11 +306,6 @@ async def test_a_snapshot_over_a_slow_connection(cluster: Cluster) -> None:
 
 def _is_no_leader(reply: Reply) -> bool:
     return (reply.status, reply.code, reply.body["retryable"]) == (503, "no_leader", True)
-
-
-def _is_unavailable(reply: Reply) -> bool:
-    """The request was refused or timed out, so it can be repeated."""
-    return reply.status in {503, 504} and reply.body["retryable"] is True
 
 
 def _holders(reply: Reply) -> list[tuple[str, int]]:
