@@ -53,7 +53,7 @@ def test_both_stages_have_the_same_base() -> None:
     """With a full version, because the virtual environment is copied."""
     bases = [rest.split()[0] for rest in of("FROM")]
     assert len(bases) == 2 and len(set(bases)) == 1
-    assert re.fullmatch(r"python:3\.\d+\.\d+-slim-[a-z]+", bases[0])
+    assert re.fullmatch(r"python:3\.\d+\.\d+-slim-[a-z]+(@sha256:[0-9a-f]{64})?", bases[0])
 
 
 def test_it_has_a_numeric_user() -> None:
