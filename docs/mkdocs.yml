@@ -106,6 +106,7 @@ nav:
       - A ticket sale: tutorials/sale.md
   - Guides:
       - choosing.md
+      - migration/celery.md
       - Background work:
           - functions.md
           - primitives/jobs.md
@@ -146,7 +147,6 @@ nav:
           - dashboard.md
           - opentelemetry.md
           - rehearsal.md
-          - kubernetes-restore.md
       - Migration:
           - migration/index.md
           - migration/beanstalkd.md
