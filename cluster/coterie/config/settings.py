@@ -259,7 +259,7 @@ class Config:
         size(0, 2**20), 65_535, "beanstalkd: maximum size of a job body (its -z)"
     )
     front_postgres: Address | None = setting(
-        ADDRESS, None, "address for the same functions for PostgreSQL drivers"
+        ADDRESS, None, "address for the PostgreSQL drivers of go-session-lock"
     )
     front_postgres_columns: str = setting(
         ValueType(parse_columns, "NAME TYPE,…"),
