@@ -29,8 +29,9 @@ def parsed_values(advice: str) -> list[object]:
 
 def _parse(command: click.Command, words: list[str]) -> click.Context:
     context = command.make_context(command.name, words)
-    # A group can add its default command while it parses.
-    if isinstance(command, click.Group) and (rest := [*context._protected_args, *context.args]):
+    # A group can add its default command while it parses. click 8.2 has renamed this attribute.
+    name = vars(context).get("_protected_args") or vars(context).get("protected_args", [])
+    if isinstance(command, click.Group) and (rest := [*name, *context.args]):
         _, inner, rest = command.resolve_command(context, rest)
         assert inner is not None
         return _parse(inner, rest)

@@ -18,12 +18,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from click.testing import CliRunner
-
 from coterie.cli import main
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.host.clock import monotonic
 from coterie.testing.local_node import LocalNode
+from tests.cli.running import runner
 
 STARTS_WITHIN_S = 60.0
 
@@ -105,7 +104,7 @@ class Shell:
         before = Path.cwd()
         os.chdir(self.folder)
         try:
-            done = CliRunner().invoke(
+            done = runner().invoke(
                 main, arguments, input=stdin, env=environ, prog_name="coterie", color=terminal
             )
         finally:

@@ -1,9 +1,10 @@
-"""Run `coterie` in a separate process, which is killed at the end of the test."""
+"""Run `coterie` in this process, or in a separate one that is killed at the end of the test."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import os
 import signal
 import subprocess
@@ -12,6 +13,8 @@ import uuid
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Any, Self
+
+from click.testing import CliRunner
 
 from coterie.launcher import processes
 from tests.client.proxied_node import ProxiedNode
@@ -22,6 +25,12 @@ COMMAND = (sys.executable, "-m", "coterie")
 MARK = "STARTED_BY_TEST"
 # Some commands wait for only 3 s by default.
 LONG_TIMEOUT = ("--timeout", "1m")
+
+
+def runner() -> CliRunner:
+    """Return a runner whose results have `stdout` and `stderr`. By default, click 8.1 mixes them."""
+    mixes = "mix_stderr" in inspect.signature(CliRunner).parameters
+    return CliRunner(mix_stderr=False) if mixes else CliRunner()
 
 
 def clean_environ(**more: str) -> dict[str, str]:

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner
 from pysyncobj import syncobj
 
 from coterie.api.access import SetToken
@@ -35,6 +34,7 @@ from coterie.node.recovery import (
 )
 from coterie.replication.engine import FirstState
 from coterie.storage.disk import OsDisk
+from tests.cli.running import runner
 from tests.gateway.solo_node import STEP_MS, SoloNode
 from tests.machine.drive import Drive
 from tests.machine.snapshots import load_checked
@@ -198,7 +198,7 @@ def test_broken_rules_are_reported_and_can_be_accepted(tmp_path: Path) -> None:
     drive.machine.sessions.remove(drive.machine.sessions.get(ann))
     backup, rule = backup_of(drive.machine), f"session {ann}: expected that it exists"
     (tmp_path / "backup").write_bytes(backup)
-    verified = CliRunner().invoke(verify, [str(tmp_path / "backup")])
+    verified = runner().invoke(verify, [str(tmp_path / "backup")])
     assert verified.exit_code == 1
     assert rule in verified.stderr
     with pytest.raises(Refused, match=f"--accept-broken-rules:\n  {rule}"):

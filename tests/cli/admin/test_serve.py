@@ -10,18 +10,17 @@ from pathlib import Path
 
 import pytest
 import trustme
-from click.testing import CliRunner
 
 from coterie.cli import main
 from coterie.config.settings import SETTINGS
-from tests.cli.running import finish
+from tests.cli.running import finish, runner
 
 LEAST = ["serve", "--node", "n1", "--data", "here"]
 
 
 def test_the_help_has_all_settings_except_secrets_and_hidden_ones() -> None:
     """All users can read the arguments of a process."""
-    shown = CliRunner().invoke(main, ["serve", "--help"]).output
+    shown = runner().invoke(main, ["serve", "--help"]).output
     for entry in SETTINGS:
         assert (f"--{entry.key.replace('_', '-')} " in shown) != (
             entry.is_secret or entry.is_hidden
@@ -30,7 +29,7 @@ def test_the_help_has_all_settings_except_secrets_and_hidden_ones() -> None:
 
 def test_print_config_shows_values_and_sources() -> None:
     """As a table, with warnings on standard error."""
-    shown = CliRunner().invoke(
+    shown = runner().invoke(
         main,
         [*LEAST, "--print-config", "--peers", "n2=127.0.0.1:1", "--peers", "n3=127.0.0.1:2"],
         env={"COTERIE_CLUSTER": "mine", "COTERIE_SECRET": "not to be seen by anyone"},
@@ -40,16 +39,14 @@ def test_print_config_shows_values_and_sources() -> None:
     assert rows["cluster"].split() == ["cluster", "mine", "environment", "COTERIE_CLUSTER"]
     assert "n2=127.0.0.1:1,n3=127.0.0.1:2" in rows["peers"]
     assert "flag --peers" in rows["peers"]
-    assert "not to be seen" not in shown.output
+    assert "not to be seen" not in shown.stdout + shown.stderr
 
 
 def test_print_config_as_json(tmp_path: Path) -> None:
     """For programs."""
     file = tmp_path / "n1.toml"
     file.write_text('node = "n1"\ndata = "d"\nround_trip_ms = "50ms"\n', encoding="utf-8")
-    shown = CliRunner().invoke(
-        main, ["serve", "--config", str(file), "--print-config", "-o", "json"]
-    )
+    shown = runner().invoke(main, ["serve", "--config", str(file), "--print-config", "-o", "json"])
     assert json.loads(shown.stdout)["round_trip_ms"] == {"value": 50, "origin": f"file {file}"}
 
 
@@ -77,9 +74,9 @@ def test_print_config_shows_a_value_of_every_setting(tmp_path: Path, output: str
         for entry in SETTINGS
         if entry.key != "secret"
     }
-    shown = CliRunner().invoke(main, ["serve", "--print-config", "-o", output], env=given)
-    assert shown.exit_code == 0, shown.output
-    assert "hush" not in shown.output
+    shown = runner().invoke(main, ["serve", "--print-config", "-o", output], env=given)
+    assert shown.exit_code == 0, shown.stderr
+    assert "hush" not in shown.stdout + shown.stderr
     for variable, value in given.items():
         assert f"environment {variable}" in shown.stdout
         if output == "table" and "," in value:
@@ -88,7 +85,7 @@ def test_print_config_shows_a_value_of_every_setting(tmp_path: Path, output: str
 
 def test_invalid_settings_end_with_2() -> None:
     """All of them are reported."""
-    shown = CliRunner().invoke(main, ["serve", "--http", "nowhere"])
+    shown = runner().invoke(main, ["serve", "--http", "nowhere"])
     assert shown.exit_code == 2
     assert "coterie serve: 3 settings are wrong:" in shown.stderr
     assert 'http: "nowhere" (flag --http) has no port' in shown.stderr

@@ -15,7 +15,6 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -30,7 +29,7 @@ from coterie.fronts.goyaad import names
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
-from tests.cli.running import finish
+from tests.cli.running import finish, runner
 
 GOLDEN = Path(__file__).parents[2] / "transcripts" / "imports"
 SNAPSHOT = GOLDEN / "goyaad" / "jobs.snapshot"
@@ -52,7 +51,7 @@ class Place:
         host, port = self.gateway.addresses[0]
         words = ["import", *map(str, arguments), "--endpoints", f"{host}:{port}"]
         # In another event loop, like a separate process, but faster.
-        ended = await asyncio.to_thread(CliRunner().invoke, main, words)
+        ended = await asyncio.to_thread(runner().invoke, main, words)
         assert ended.exception is None or isinstance(ended.exception, SystemExit)
         return ended.exit_code, ended.stdout, ended.stderr
 
@@ -208,7 +207,7 @@ async def test_an_import_into_an_unreachable_cluster_fails(monkeypatch: pytest.M
         nobody.bind(("127.0.0.1", 0))
         words = ["import", "goyaad", str(SNAPSHOT), "--endpoints"]
         words.append(f"127.0.0.1:{nobody.getsockname()[1]}")
-        ended = await asyncio.to_thread(CliRunner().invoke, main, words)
+        ended = await asyncio.to_thread(runner().invoke, main, words)
     assert (ended.exit_code, ended.stdout) == (2, "")
     assert "repeat the import, nothing is added twice" in ended.stderr
 

@@ -13,7 +13,6 @@ from pathlib import Path
 
 import pytest
 from aiohttp import web
-from click.testing import CliRunner
 
 from coterie import AsyncClient
 from coterie.api.locks import GrantPeriod
@@ -29,6 +28,7 @@ from tests.cli.running import (
     locked,
     reading,
     rest_of,
+    runner,
     seen_at,
 )
 from tests.client.proxied_node import ProxiedNode, problem
@@ -402,7 +402,7 @@ class TestArguments:
     )
     def test_invalid_arguments_end_with_2(self, given: tuple[str, ...], said: str) -> None:
         """With a message on standard error."""
-        shown = CliRunner().invoke(main, given)
+        shown = runner().invoke(main, given)
         assert shown.exit_code == 2
         assert said in shown.stderr
 

@@ -7,10 +7,10 @@ from unittest.mock import patch
 
 import click
 import pytest
-from click.testing import CliRunner
 
 from coterie.cli import main
 from tests.cli.machine import Shell
+from tests.cli.running import runner
 from tests.cli.test_main import commands_in
 
 
@@ -25,7 +25,7 @@ def test_no_command_accepts_a_single_value_twice() -> None:
         for option in command.params:
             if isinstance(option, click.Option) and not (option.multiple or option.is_flag):
                 line = [*words, option.opts[0], "1", f"{option.opts[-1]}=2"]
-                ran = CliRunner().invoke(main, line)
+                ran = runner().invoke(main, line)
                 assert (ran.exit_code, "more than once" in ran.stderr) == (2, True), line
 
 
