@@ -17,7 +17,7 @@ from coterie.cli import COMMANDS, main
 from coterie.cli.support.options import Duration, EndpointList
 from coterie.cli.support.rendering import cell_of, detail, heading_of, rows, table
 from tests.cli.machine import serving
-from tests.cli.running import clean_environ
+from tests.cli.running import clean_environ, runner
 
 
 @pytest.mark.parametrize("name", COMMANDS)
@@ -71,6 +71,15 @@ def test_an_unknown_command_is_reported() -> None:
     assert "No such command 'stauts'. Did you mean \"status\"?" in shown.output
     assert "Did you mean" not in CliRunner().invoke(main, ["xyzzy"]).output
     assert "No such option" in CliRunner().invoke(main, ["-x"]).output
+
+
+def test_a_missing_subcommand_is_an_error() -> None:
+    """In every group except `members`, which lists the members. click 8.1 alone would exit with 0."""
+    commands = list(commands_in(main, click.Context(main)))
+    for words in {words[:-1] for words in commands} - {("members",)}:
+        shown = runner().invoke(main, words)
+        assert (shown.exit_code, shown.stdout) == (2, ""), words
+        assert shown.stderr == runner().invoke(main, [*words, "--help"]).stdout
 
 
 def test_an_interrupt_has_its_exit_code(

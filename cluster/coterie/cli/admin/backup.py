@@ -30,7 +30,7 @@ from coterie.cli.support.options import (
     tls_context,
 )
 from coterie.cli.support.progress import progress_bar
-from coterie.cli.support.strict import check_options, refuse_option
+from coterie.cli.support.strict import StrictGroup, check_options, refuse_option
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.retry import AttemptFailed
@@ -58,7 +58,7 @@ arguments, 4 no node has sent a complete backup.
 """
 
 
-class _BackupGroup(click.Group):
+class _BackupGroup(StrictGroup):
     """A group whose first command can be omitted."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:

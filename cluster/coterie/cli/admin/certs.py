@@ -18,6 +18,7 @@ import click
 
 from coterie.cli.support import exits
 from coterie.cli.support.options import F, exit_with, setting, stacked
+from coterie.cli.support.strict import StrictGroup
 
 EPILOG = """
 \b
@@ -93,7 +94,7 @@ def _options(days: int) -> Callable[[F], F]:
     )
 
 
-@click.group("certs", epilog=EPILOG)
+@click.group("certs", cls=StrictGroup, epilog=EPILOG)
 def command() -> None:
     """Make certificates for TLS, if you have no certificate authority."""
 

@@ -6,6 +6,7 @@ import click
 
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import blocking_client, cluster_state, request_options
+from coterie.cli.support.strict import StrictGroup
 from coterie.client.rpc import operations
 
 EPILOG = """
@@ -18,7 +19,7 @@ Exit codes: see coterie --help
 """
 
 
-@click.group("upgrade", epilog=EPILOG)
+@click.group("upgrade", cls=StrictGroup, epilog=EPILOG)
 def command() -> None:
     """Finish a rolling upgrade.
 

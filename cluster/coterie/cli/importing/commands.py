@@ -19,6 +19,7 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.rendering import table
+from coterie.cli.support.strict import StrictGroup
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
@@ -45,7 +46,7 @@ _common = stacked(
 )
 
 
-@click.group("import", epilog=EPILOG)
+@click.group("import", cls=StrictGroup, epilog=EPILOG)
 def command() -> None:
     """Import the data of another system: jobs and FIFO queues.
 

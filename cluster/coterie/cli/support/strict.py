@@ -1,4 +1,7 @@
-"""Refuse options that would have no effect. click uses the last of repeated options, without an error."""
+"""Refuse mistakes that click would accept: a missing subcommand, and options that have no effect.
+
+For example, click uses the last of repeated options, without an error.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,19 @@ from collections.abc import Sequence
 
 import click
 from click.core import ParameterSource
+
+from coterie.cli.support.exits import USAGE
+
+
+class StrictGroup(click.Group):
+    """A group that fails without a subcommand. Use it for each group that requires one."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Without arguments, print the help as an error. click 8.1 would exit with 0."""
+        if not args and not ctx.resilient_parsing:
+            click.echo(ctx.get_help(), err=True)
+            ctx.exit(USAGE)
+        return super().parse_args(ctx, args)
 
 
 def check_options(command: click.Command, args: Sequence[str], before: Sequence[str] = ()) -> None:

@@ -41,6 +41,7 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.session_names import add_session_names
+from coterie.cli.support.strict import StrictGroup
 from coterie.cli.support.waiting import showing_wait
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.requests import Operation, Request, Response, ResponseBody
@@ -256,7 +257,7 @@ _KEY = click.option(
 
 def command_of(group: PrimitiveCommand) -> click.Group:
     """Return the command of a primitive."""
-    command = click.Group(
+    command = StrictGroup(
         group.name,
         help=group.summary + (f"\n\n{group.details}" if group.details else ""),
         short_help=group.summary,
