@@ -36,7 +36,7 @@ from coterie.gateway.loading import LoadingProgress
 from coterie.gateway.routes import metrics
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.gateway.trends import SAMPLE_MS
-from coterie.host import cpu
+from coterie.host import cpu, floors
 from coterie.host.clock import SKEW_MS_MAX, monotonic, wall_ms
 from coterie.host.memory import ResidentMemory, available_bytes
 from coterie.net.aiohttp_internals import UnsupportedAiohttp, check_aiohttp
@@ -191,6 +191,8 @@ def _restart() -> NoReturn:
 
     This closes all descriptors that the node has opened, also the lock of the data folder.
     """
+    # A node of the launcher keeps its value.
+    os.environ.setdefault(floors.STARTED_BY, floors.ITSELF)
     try:
         os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - our own command line
     except OSError as error:
@@ -216,6 +218,7 @@ class App:
         )
         self._certificates = load_all(config)
         self._secrets = Secrets(config)
+        self._old_libraries = floors.problem()
         self._recent = RecentTotals()
         self._refused_connections: Counter[str] = Counter()
         self._collector = Collector()
@@ -403,10 +406,11 @@ class App:
                 self._node.refusals.add_at_node(f"{name} connections", None, count)
 
     def _check_host(self) -> None:
-        """Report problems with files and connections, and log once a day if a certificate expires soon."""
+        """Report problems with files, libraries and connections, and log once a day if a certificate expires soon."""
         health, now_s = self._node.health, wall_ms() / 1_000
         of_files = filter(None, (watcher.problem for watcher in self._watchers))
-        health.set_problems((*of_files, *self._driver.transport.problems))
+        of_libraries = [str(self._old_libraries)] if self._old_libraries else []
+        health.set_problems((*of_files, *of_libraries, *self._driver.transport.problems))
         certificates = self._certificates.values()
         health.expired_certificates = tuple(
             each.expiring for each in certificates if each.expires_s <= now_s

@@ -6,11 +6,15 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
+from coterie.host import floors
 from jepsen.progress import until
+from tests.cli.running import finish
 from tests.host.systems import needs_linux
+from tests.host.test_floors import add_metadata
 from tests.integration.cluster import NAMES, Cluster, started
 
 pytestmark = [pytest.mark.long, needs_linux]
@@ -40,13 +44,19 @@ def count(cluster: Cluster, node: str, event: str) -> int:
 
 async def leave_behind(cluster: Cluster) -> str:
     """Start a follower whose next entries the leader has deleted, and return its name."""
+    follower = await stop_and_compact(cluster)
+    await cluster.start(follower)
+    return follower
+
+
+async def stop_and_compact(cluster: Cluster) -> str:
+    """Kill a follower, write until the leader has deleted its next entries, and return its name."""
     leader, (follower, _) = await cluster.roles()
     await cluster.kill(follower)
     far_enough = (await cluster.see(leader)).applied + 3 * SNAPSHOT_ENTRIES
     while cluster.snapshot_index(leader) < far_enough:
         await put(cluster, leader, "small", "x")
     cluster.lines[follower].clear()
-    await cluster.start(follower)
     return follower
 
 
@@ -81,6 +91,34 @@ async def test_sigterm_ends_a_node_that_restarts(cluster: Cluster) -> None:
     await cluster.start(follower)
     await cluster.until_ready(*NAMES)
     assert count(cluster, follower, RESTARTING) == 1
+
+
+async def test_a_node_that_restarts_with_an_old_library_continues_and_reports_it(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    """A deployment of the application has downgraded the library while the node was running."""
+    follower = await stop_and_compact(cluster)
+    others, site = cluster.running, tmp_path / "site"
+    site.mkdir()
+    # Start it as an operator does. It cannot get the snapshot before the downgrade.
+    environ = cluster.environ_of(follower)
+    del environ[floors.STARTED_BY]
+    environ["PYTHONPATH"] += f":{site}"
+    for name in others:
+        cluster.pause(name)
+    with patch.object(cluster, "environ_of", return_value=environ):
+        await cluster.start(follower)
+    await until_logged(cluster, follower, "serving")
+    add_metadata(site, "aiohttp", "3.12.0")
+    for name in others:
+        cluster.resume(name)
+
+    await until_logged(cluster, follower, "this node has a problem")
+    await cluster.until_ready(*NAMES)
+    assert count(cluster, follower, RESTARTING) == 1
+    code, out, _ = await finish("status", "--endpoints", cluster.members[follower].url)
+    assert code == 1
+    assert f"{follower}: libraries lack security fixes for a node: aiohttp 3.12.0" in out
 
 
 async def test_the_followers_of_a_restored_cluster_restart_together(

@@ -1,1 +1,1 @@
-"""The clocks, memory and file descriptors of the machine that a node runs on."""
+"""The clocks, memory, file descriptors and installed libraries of the machine that a node runs on."""

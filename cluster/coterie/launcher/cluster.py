@@ -30,6 +30,7 @@ from coterie.client.rpc.retry import Policy
 from coterie.config.settings import FRONTS
 from coterie.config.values import Address
 from coterie.errors import CoterieError
+from coterie.host import floors
 from coterie.launcher import processes
 from coterie.storage.identity import OtherFormat, check_format
 from coterie.version import FORMAT_OF_0_5, describe_format
@@ -177,12 +178,13 @@ class LocalCluster:
         """Return the environment of a node; tests override this to run nodes of other versions.
 
         It has no settings, which would override the node's file, and it has the path of this package.
+        It exempts the node from the security floors.
         """
         environ = {
             key: value for key, value in os.environ.items() if not key.startswith("COTERIE_")
         }
         paths = [str(Path(__file__).parents[2]), *filter(None, [environ.get("PYTHONPATH")])]
-        return environ | {"PYTHONPATH": os.pathsep.join(paths)}
+        return environ | {"PYTHONPATH": os.pathsep.join(paths), floors.STARTED_BY: floors.LAUNCHER}
 
     def prepare(self, *, log_level: str = "info") -> None:
         """Write secret and settings, and check that all ports are free.

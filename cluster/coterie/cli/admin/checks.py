@@ -33,7 +33,7 @@ from coterie.config.settings import Config, ConfigError
 from coterie.config.values import Address
 from coterie.fronts.registry import RIGHTS
 from coterie.gateway.credentials.principals import Principal
-from coterie.host import cpu
+from coterie.host import cpu, floors
 from coterie.host.clock import SKEW_MS_MAX, monotonic
 from coterie.node.peers import round_trip_problems, why_round_trips_are_long
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
@@ -147,6 +147,12 @@ def certificate(config: Config, now_s: float) -> list[Finding]:
         hint = "renew it on every node; running nodes load the new files within seconds"
         findings.append(Finding(check, state, found, "" if state == "ok" else hint))
     return findings
+
+
+def libraries() -> list[Finding]:
+    """Report libraries with which `coterie serve` does not start."""
+    problem = floors.problem()
+    return [Finding("libraries", "wrong", problem.found, problem.fix)] if problem else []
 
 
 def open_files() -> list[Finding]:

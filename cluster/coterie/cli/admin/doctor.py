@@ -168,6 +168,7 @@ async def examine(
         if is_folder_usable:
             findings += checks.sync_speed(config)
         findings += checks.certificate(config, wall_ms() / 1_000)
+        findings += checks.libraries()
         findings += checks.open_files()
         findings += checks.addresses(config, is_running=is_running)
         peers = list(config.peers.items())

@@ -14,6 +14,7 @@ from coterie.cli.support.rendering import table
 from coterie.cli.support.strict import refuse_option
 from coterie.config import settings
 from coterie.config.loading import load
+from coterie.host import floors
 
 EPILOG = """
 Every setting can be an option, an environment variable (COTERIE_HTTP for --http), or a key of the
@@ -32,8 +33,11 @@ for a new node of a running one.
 The secret itself has no option, because all users can read the arguments of a process. Use
 --secret-file or COTERIE_SECRET.
 
-Exit codes: 0 stopped normally, 2 invalid settings, 65 the data folder cannot be used, 70 a fatal
-error while serving, 71 the node cannot listen on an address.
+If the installed aiohttp or PyJWT lacks security fixes, the node does not start, and prints the command
+that upgrades it. --print-config checks this too.
+
+Exit codes: 0 stopped normally, 2 invalid settings or a library that is too old, 65 the data folder
+cannot be used, 70 a fatal error while serving, 71 the node cannot listen on an address.
 """
 
 
@@ -86,6 +90,8 @@ def command(file: Path | None, print_config: bool, output: str, **flags: Any) ->
         config = load(flags, os.environ, file=file)
     except settings.ConfigError as error:
         exit_with(2, f"coterie serve: {error}")
+    if os.environ.get(floors.STARTED_BY) != floors.ITSELF and (problem := floors.problem()):
+        exit_with(2, f"coterie serve: {problem}")
     if print_config:
         if output == "json":
             click.echo(config.to_json())
