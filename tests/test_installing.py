@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import shlex
 import shutil
 import subprocess
 import sys
@@ -12,6 +13,9 @@ import zipfile
 from pathlib import Path
 
 import pytest
+
+from coterie.host.floors import FLOORS
+from tests.test_packaging import PROJECT
 
 ROOT = Path(__file__).parents[1]
 OLDEST_PIP = Path(sys.prefix) / "oldest-pip"
@@ -100,38 +104,84 @@ def test_new_releases_do_not_break_the_lock_files(tmp_path: Path) -> None:
 
 
 # They use each dependency, also in the processes of a real cluster.
-WITH_LOWEST_VERSIONS = (
+AT_THE_BOUNDS = (
     "api",
-    "cli/admin/test_serve.py",
+    "cli/importing",
     "cli/primitives",
+    "cli/run",
     "cli/support",
     "cli/test_examples.py",
     "cli/test_main.py",
+    "cli/test_tls.py",
+    "client/rpc",
     "client/test_both_clients.py",
     "config",
-    "fronts/test_gate.py",
-    "gateway/credentials",
+    "gateway/channel",
     "gateway/openapi",
     "gateway/operations",
     "gateway/routes",
     "gateway/test_object_metrics.py",
     "integration/test_kills.py",
-    "net",
+    "net/test_aiohttp_internals.py",
     "node/test_metrics.py",
     "node/test_schedules.py",
     "telemetry",
+    "testing",
     "wire/test_cbor.py",
     "wire/test_commands.py",
     "wire/test_snapshot.py",
 )
+# They send hostile input through aiohttp or PyJWT, or they run `coterie serve`.
+AT_THE_FLOORS = (
+    "cli/admin",
+    "fronts/test_gate.py",
+    "fronts/test_gohttp.py",
+    "gateway/channel",
+    "gateway/credentials",
+    "gateway/operations",
+    "gateway/routes",
+    "gateway/test_exchange.py",
+    "gateway/test_fuzz.py",
+    "gateway/test_server.py",
+    "net",
+)
+
+
+@pytest.fixture
+def python(tmp_path: Path) -> Path:
+    """Return the interpreter of a new environment, with pip, in which each dependency is at its bound."""
+    environment = tmp_path / "env"
+    venv.create(environment, symlinks=True, with_pip=True)
+    install = ["make", f"VENV={environment}", f"PYTHON={sys.executable}", environment / ".lowest"]
+    subprocess.run(install, cwd=ROOT, check=True)
+    return environment / "bin/python"
+
+
+def run_short_tests(python: Path, *paths: str) -> None:
+    command = [python, "-m", "pytest", "--quiet", "-m", "not long"]
+    subprocess.run([*command, *(f"tests/{path}" for path in paths)], cwd=ROOT, check=True)
 
 
 @pytest.mark.timeout(1_800)
-def test_the_lowest_versions_of_the_dependencies_work(tmp_path: Path) -> None:
-    environment = tmp_path / "env"
-    install = ["make", f"VENV={environment}", f"PYTHON={sys.executable}", environment / ".lowest"]
-    subprocess.run(install, cwd=ROOT, check=True)
-    command = [environment / "bin/python", "-m", "pytest", "--quiet", "-m", "not long"]
-    subprocess.run(
-        [*command, *(f"tests/{path}" for path in WITH_LOWEST_VERSIONS)], cwd=ROOT, check=True
-    )
+def test_the_lowest_versions_of_the_dependencies_work(python: Path) -> None:
+    run_short_tests(python, *AT_THE_BOUNDS)
+    # The extra `jwt` has a higher bound for PyJWT.
+    (requirement,) = PROJECT["optional-dependencies"]["jwt"]
+    subprocess.run([python, "-m", "pip", "install", requirement.replace(">=", "==")], check=True)
+    run_short_tests(python, "gateway/credentials/test_jwts.py")
+
+
+@pytest.mark.timeout(1_800)
+def test_a_node_refuses_the_lowest_versions_and_works_at_its_floors(
+    python: Path, tmp_path: Path
+) -> None:
+    serve = [python, "-m", "coterie", "serve", "--node", "n1", "--data", tmp_path / "n1"]
+    refused = subprocess.run(serve, capture_output=True, text=True, timeout=60, check=False)
+    assert refused.returncode == 2, refused.stderr
+    # The printed command would install the newest fixes, but the oldest ones must be tested.
+    constraints = tmp_path / "floors.txt"
+    constraints.write_text("".join(f"{name}=={floor}\n" for name, floor in FLOORS.items()))
+    upgrade = shlex.split(refused.stderr.partition("run: ")[2])
+    subprocess.run([*upgrade, "--constraint", constraints], check=True)
+    subprocess.run([*serve, "--print-config"], check=True)
+    run_short_tests(python, *AT_THE_FLOORS)

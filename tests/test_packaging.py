@@ -8,7 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from coterie.host.floors import FLOORS, meets
+
 ROOT = Path(__file__).parents[1]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 # Each is a part of requirements/dev.lock.
 PARTS = (
     "requirements/build.lock",
@@ -46,16 +49,22 @@ def test_the_locks_agree(lock: str) -> None:
 
 def test_the_runtime_lock_covers_the_project() -> None:
     """It has all dependencies of pyproject.toml, including extras. The lowest lock has their bounds."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
-    extras = project["optional-dependencies"].values()
-    wanted = [*project["dependencies"], *(line for extra in extras for line in extra)]
+    extras = PROJECT["optional-dependencies"].values()
+    wanted = [*PROJECT["dependencies"], *(line for extra in extras for line in extra)]
     assert {name_of(line) for line in wanted} <= pins("requirements/deploy.lock").keys()
-    assert set(map(name_of, project["dependencies"])) <= pins("requirements/run.lock").keys()
+    assert set(map(name_of, PROJECT["dependencies"])) <= pins("requirements/run.lock").keys()
     assert "pysyncobj==0.3.17" in wanted
     lowest = pins("requirements/lowest.lock")
-    for line in wanted:
+    # tests/test_installing.py installs the bound of this extra by itself.
+    for line in set(wanted) - set(PROJECT["optional-dependencies"]["jwt"]):
         bound = re.split("[=,;]+", line)[1]
         assert lowest[name_of(line)] in {bound, f"{bound}.0"}
+
+
+@pytest.mark.parametrize("lock", ["requirements/run.lock", "requirements/deploy.lock"])
+def test_the_locks_for_nodes_meet_the_security_floors(lock: str) -> None:
+    versions = pins(lock)
+    assert [name for name, floor in FLOORS.items() if not meets(versions[name], floor)] == []
 
 
 def pins(lock: str) -> dict[str, str]:
