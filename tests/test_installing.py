@@ -113,6 +113,7 @@ AT_THE_BOUNDS = (
     "cli/test_examples.py",
     "cli/test_main.py",
     "cli/test_tls.py",
+    "client/functions",
     "client/rpc",
     "client/test_both_clients.py",
     "config",

@@ -92,7 +92,7 @@ class Arguments:
         """
         try:
             members = _MEMBERS.decode(body or b"{}")
-        except ValueError as error:
+        except (ValueError, msgspec.DecodeError) as error:
             raise TypeError(
                 f"{self._name}: invalid body: {error}; expected a JSON object of arguments"
             ) from None

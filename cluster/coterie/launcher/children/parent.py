@@ -393,7 +393,7 @@ class _Child:
                 message = _DECODER.decode(line)
                 if self._job is not None:
                     await self._handle(self._job, message)
-        except (OSError, RecursionError, ValueError) as error:
+        except (OSError, RecursionError, ValueError, msgspec.DecodeError) as error:
             # For example, the child has died in the middle of a message.
             LOG.debug("cannot read from a child process: %s", error)
         finally:
