@@ -1,7 +1,7 @@
 """A cluster on this machine, for `coterie dev`, `coterie demo` and tests: one process per node.
 
 The folder contains the cluster's secret, and the settings (`n1.toml`) and data (`n1/`) of each node.
-A node can also be started by hand: `coterie serve --config FOLDER/n1.toml`.
+A node can also be started by hand: `coterie serve --config FOLDER/n1.toml`. The security floors then apply to it.
 """
 
 from __future__ import annotations
