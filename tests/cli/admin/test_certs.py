@@ -43,6 +43,21 @@ def test_only_the_owner_can_read_keys(folder: Path) -> None:
     }
 
 
+def test_a_renewed_certificate_keeps_its_hosts(folder: Path) -> None:
+    """Otherwise, clients that use a forgotten name would fail at their next connection."""
+    make("node", "n1", "--host", "*.coterie.example", "--host", "fd00::1", "--host", "10.0.0.1")
+    assert "*.coterie.example" in make("node", "n1", "--host", "10.0.0.9")
+    assert "keeps" not in make("node", "n2")
+    for check in (
+        "-checkhost n2.coterie.example",
+        "-checkip fd00::1",
+        "-checkip 10.0.0.1",
+        "-checkip 10.0.0.9",
+    ):
+        words = ["openssl", "x509", "-in", "n1.pem", "-noout", *check.split()]
+        assert "does match" in subprocess.check_output(words, cwd=folder, text=True)
+
+
 @pytest.mark.long
 def test_a_renewed_authority_keeps_its_certificates_valid(folder: Path) -> None:
     make("client", "alice")

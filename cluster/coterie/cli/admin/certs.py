@@ -17,7 +17,7 @@ from typing import Any
 import click
 
 from coterie.cli.support import exits
-from coterie.cli.support.options import F, exit_with, setting, stacked
+from coterie.cli.support.options import F, echo_err, exit_with, setting, stacked
 from coterie.cli.support.strict import StrictGroup
 
 EPILOG = """
@@ -120,10 +120,16 @@ def ca(folder: Path, days: int) -> None:
 def node(name: str, hosts: tuple[str, ...], folder: Path, days: int) -> None:
     """Make the certificate of a node, for other nodes and for clients.
 
-    It is also valid for localhost, 127.0.0.1 and ::1.
+    It is also valid for localhost, 127.0.0.1 and ::1. A renewed certificate keeps its earlier hosts; to remove
+    one, delete NAME.pem first.
     """
     names = (f"DNS:{name}", "DNS:localhost", "IP:127.0.0.1", "IP:::1", *hosts)
-    _make("node", name, folder, days, ",".join(dict.fromkeys(names)))
+    earlier = [host for host in _hosts_of(folder / f"{name}.pem") if host not in names]
+    _make("node", name, folder, days, ",".join(dict.fromkeys((*names, *earlier))))
+    if earlier:
+        echo_err(
+            f"it keeps its earlier hosts: {', '.join(each.partition(':')[2] for each in earlier)}"
+        )
 
 
 @command.command("client")
@@ -132,6 +138,15 @@ def node(name: str, hosts: tuple[str, ...], folder: Path, days: int) -> None:
 def client(name: str, folder: Path, days: int) -> None:
     """Make the certificate of a client, for nodes that require one."""
     _make("client", name, folder, days)
+
+
+def _hosts_of(cert: Path) -> list[str]:
+    """Return the hosts of a certificate in the form of `Host`; none if the file does not exist."""
+    text = _openssl("x509", "-in", cert, "-noout", "-text") if cert.exists() else ""
+    return [
+        f"DNS:{host}" if kind == "DNS" else f"IP:{ipaddress.ip_address(host)}"
+        for kind, host in re.findall(r"\b(DNS|IP Address):([^,\s]+)", text)
+    ]
 
 
 def _make(kind: str, name: str, folder: Path, days: int, hosts: str = "") -> None:
@@ -167,14 +182,14 @@ def _make(kind: str, name: str, folder: Path, days: int, hosts: str = "") -> Non
             click.echo(folder / file.name)
 
 
-def _openssl(*words: object) -> None:
+def _openssl(*words: object) -> str:
     try:
-        subprocess.run(  # noqa: S603 - the arguments are checked
+        return subprocess.run(  # noqa: S603 - the arguments are checked
             ["openssl", *map(str, words)],  # noqa: S607 - as installed
             check=True,
             capture_output=True,
             text=True,
-        )
+        ).stdout
     except FileNotFoundError:
         exit_with(exits.REFUSED, "the program openssl is missing; install the package openssl")
     except subprocess.CalledProcessError as error:
