@@ -20,7 +20,7 @@ pytestmark = MARKS
 
 NAMESPACE = f"coterie-test-{os.getpid()}"
 IMAGE = f"coterie:{coterie.__version__}"
-BACKUP = "coterie-20260301T080000Z.backup"
+BACKUP = "coterie-20260301T080000Z-91be04c7.backup"
 
 
 @pytest.fixture

@@ -143,16 +143,17 @@ async def test_a_killed_node_and_a_damaged_file(cluster: Cluster, tmp_path: Path
 async def test_the_newest_backups_are_kept(cluster: Cluster, tmp_path: Path) -> None:
     """Two commands at the same time wait for each other."""
     folders = [tmp_path / "a", tmp_path / "b"]
+    cluster_id = (await cluster.get("n1", "/v1/cluster")).body["cluster_id"][:8]
     for folder in folders:
         folder.mkdir()
         for year in (2001, 2002):
-            (folder / f"local-{year}0101T000000Z.backup").touch()
+            (folder / f"local-{year}0101T000000Z-{cluster_id}.backup").touch()
     await asyncio.gather(
         *(back_up(cluster, "--keep", "2", str(folder), nodes=("n1",)) for folder in folders)
     )
     for folder in folders:
         older, newer = sorted(folder.iterdir())
-        assert older.name == "local-20020101T000000Z.backup"
+        assert older.name == f"local-20020101T000000Z-{cluster_id}.backup"
         await cluster.succeeds("backup", "verify", str(newer))
 
 

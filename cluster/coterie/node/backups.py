@@ -80,9 +80,10 @@ class Backups:
             self._stream.wait()
 
     def _info(self) -> BackupInfo:
-        machine = self._replica.machine
+        machine, members = self._replica.machine, self._engine.members
         return BackupInfo(
             cluster=self._cluster,
+            cluster_id="" if members is None else members.cluster_id,
             node=self._settings.node,
             index=machine.index,
             term=self._engine.term_at(machine.index) or self._engine.term,

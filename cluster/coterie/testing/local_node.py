@@ -206,6 +206,7 @@ class LocalNode:
     def backup(self) -> BackupStream:
         info = BackupInfo(
             cluster="test",
+            cluster_id=self.members.cluster_id,
             node="n1",
             index=self._index,
             term=1,

@@ -6,6 +6,7 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import signal
 import sys
 import time
@@ -44,6 +45,12 @@ CONNECT_MS = 3_000
 SILENCE_S_MAX = 60.0
 PAUSE_S = 0.5
 ABANDONED_S = 86_400
+# With --keep, the folder may be on the disk of a node. That node needs free space for its log, and about four times
+# the size of a backup: for two snapshots, and for the two copies of the next backup.
+FREE_BYTES_MIN = 256 << 20
+FREE_BACKUPS_MIN = 4
+# A lack of space never deletes this number of backups.
+KEEP_MIN = 2
 
 EPILOG = """
 \b
@@ -101,7 +108,10 @@ def create(
     """Save the state of the cluster to FILE.
 
     The file appears when it is complete. It includes every write that was acknowledged before the start of the command. If FILE is a folder,
-    the name contains the cluster and the time; with `-`, the backup is written to standard output.
+    the name contains the cluster, the time and the id of the cluster; with `-`, the backup is written to standard output.
+
+    --keep deletes only backups with the same id, so those from before a restore or another `coterie init` stay. If the disk
+    is nearly full, it keeps fewer backups, but at least two, and prints a warning.
 
     With access control, it needs the right "admin backups". For regular backups, run it from a timer or a CronJob.
     """
@@ -178,7 +188,7 @@ def _back_up(
                 file.mkdir(parents=True, exist_ok=True)
             info, size, file = _save(file, endpoints, started_s + timeout_s, is_folder=is_folder)
             if keep is not None:
-                _delete_old(file.parent, info.cluster, keep)
+                _delete_old(file.parent, info, size, keep)
     except _DownloadFailed as error:
         echo_err(f"coterie backup: {error}; nothing was saved")
         return exits.REFUSED if isinstance(error, _Denied) else exits.UNAVAILABLE
@@ -216,7 +226,7 @@ def _save(
         _read_back(temporary)
         if is_folder:
             at = datetime.fromtimestamp(info.wall_ms / 1_000, UTC)
-            file = folder / f"{info.cluster}-{at:%Y%m%dT%H%M%SZ}.backup"
+            file = folder / f"{info.cluster}-{at:%Y%m%dT%H%M%SZ}{_ending(info)}"
         temporary.rename(file)
     finally:
         temporary.unlink(missing_ok=True)
@@ -239,15 +249,41 @@ def _read_back(file: Path) -> None:
         raise OSError("the disk returns other bytes than were written") from error
 
 
-def _delete_old(folder: Path, cluster: str, keep: int) -> None:
-    """Delete the oldest backups of a cluster, and files of processes that were killed."""
-    own = re.compile(rf"{re.escape(cluster)}-[0-9]{{8}}T[0-9]{{6}}Z\.backup")
-    for old in sorted(path for path in folder.iterdir() if own.fullmatch(path.name))[:-keep]:
-        old.unlink(missing_ok=True)
+def _ending(info: BackupInfo) -> str:
+    """Return the part of a file's name after the time.
+
+    After the loss of a disk, an operator may found an empty cluster with the old name. With the id in the name, its
+    backups do not replace those that have the data.
+    """
+    return f"-{info.cluster_id[:8]}.backup"
+
+
+def _delete_old(folder: Path, info: BackupInfo, size: int, keep: int) -> None:
+    """Delete the files of processes that were killed, and the oldest backups of a cluster.
+
+    Args:
+        info, size: of its newest backup.
+    """
     for left in folder.glob(".new.*.backup.tmp"):
         with contextlib.suppress(FileNotFoundError):
             if left.stat().st_mtime < time.time() - ABANDONED_S:
                 left.unlink()
+    own = re.compile(rf"{re.escape(info.cluster)}-[0-9]{{8}}T[0-9]{{6}}Z{re.escape(_ending(info))}")
+    kept = sorted(path for path in folder.iterdir() if own.fullmatch(path.name))
+    while len(kept) > keep:
+        kept.pop(0).unlink(missing_ok=True)
+    # Some file systems report the space of a deleted file late, so ask only once.
+    lacking = FREE_BYTES_MIN + FREE_BACKUPS_MIN * size - shutil.disk_usage(folder).free
+    if lacking <= 0:
+        return
+    while lacking > 0 and len(kept) > KEEP_MIN:
+        with contextlib.suppress(FileNotFoundError):
+            lacking -= (oldest := kept.pop(0)).stat().st_size
+            oldest.unlink()
+    echo_err(
+        f"coterie backup: the disk of {folder} is nearly full, so only {len(kept)} backups are kept; "
+        "free some space, or use a larger disk"
+    )
 
 
 def _download(

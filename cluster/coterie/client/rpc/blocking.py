@@ -311,5 +311,6 @@ def _reason(error: Exception) -> str:
     if isinstance(error, http.client.BadStatusLine):
         return f"Bad status line: {error}"
     if isinstance(error, OSError) and not isinstance(error, ssl.SSLError) and error.strerror:
-        return error.strerror.lower()
+        # The file of the access token may be missing.
+        return (f"{error.filename}: " if error.filename else "") + error.strerror.lower()
     return str(error) or type(error).__name__

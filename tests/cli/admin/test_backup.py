@@ -1,0 +1,92 @@
+"""`coterie backup` with unusual files and nodes."""
+
+from __future__ import annotations
+
+import io
+import shutil
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from coterie.cli.admin import backup
+from coterie.storage import snapshots
+from coterie.testing.local_node import LocalNode
+from coterie.version import FORMAT
+from coterie.wire.members import Members
+from tests.cli.machine import Shell, serving
+
+
+class InterruptedPipe(io.BytesIO):
+    """Accepts only a part of each write, as an unbuffered pipe does if its writer is stopped."""
+
+    def write(self, data: Any) -> int:
+        return super().write(data[:10])
+
+
+def test_a_partial_write_is_continued(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    pipe = InterruptedPipe()
+    monkeypatch.setattr(backup, "sys", SimpleNamespace(stdout=SimpleNamespace(buffer=pipe)))
+    assert shell.run("backup", "-").code == 0
+    (shell.folder / "piped").write_bytes(pipe.getvalue())
+    verified = shell.run("backup", "verify", "piped")
+    assert verified.code == 0, verified.err
+
+
+def test_another_format_is_not_requested_again(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert shell.run("backup", "./old").code == 0
+    responses = [[(shell.folder / "old").read_bytes()]]
+    monkeypatch.setattr(backup, "_pieces", lambda _: responses.pop())
+    monkeypatch.setattr(snapshots, "FORMAT", FORMAT + 1)
+    ran = shell.run("backup", "./new")
+    assert (ran.code, "has format" in ran.err, "another backup" in ran.err) == (4, True, False), ran
+
+
+def save_hourly(node: LocalNode, folder: Path, count: int, keep: int) -> str:
+    """Save a backup in each of some hours, and return the last standard error."""
+    for _ in range(count):
+        node.advance(3_600_000)
+        with serving(node) as endpoint:
+            ran = Shell(endpoint, folder).run("backup", "--keep", str(keep), ".")
+        assert ran.code == 0, ran
+    return ran.err
+
+
+def test_a_new_cluster_does_not_delete_the_backups_of_a_lost_one(tmp_path: Path) -> None:
+    """After the loss of the disk, the operator has run `coterie init` instead of a restore."""
+    save_hourly(node := LocalNode(wall_ms=0), tmp_path, 3, keep=2)
+    old = set(tmp_path.iterdir())
+    node.members = Members("f" * 32, node.members.nodes)
+    save_hourly(node, tmp_path, 3, keep=2)
+    assert len(old) == 2 and old < set(tmp_path.iterdir())
+    assert len(set(tmp_path.iterdir()) - old) == 2
+
+
+@pytest.mark.parametrize(("room", "kept"), [(9, 5), (7, 3), (0, 2)])
+def test_backups_leave_room_for_a_node_on_their_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int, kept: int
+) -> None:
+    """The disk has room for this number of backups, beside the reserve."""
+
+    def disk_usage(folder: Path) -> SimpleNamespace:
+        sizes = [file.stat().st_size for file in folder.iterdir()]
+        return SimpleNamespace(free=backup.FREE_BYTES_MIN + room * max(sizes) - sum(sizes))
+
+    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
+    warning = save_hourly(LocalNode(wall_ms=0), tmp_path, 6, keep=5)
+    assert len(list(tmp_path.iterdir())) == kept
+    assert (f"only {kept} backups are kept" in warning) == (kept < 5)
+
+
+def test_a_missing_token_file_is_named(shell: Shell) -> None:
+    shell.variables["COTERIE_ACCESS_TOKEN_FILE"] = "/nonexistent/Token"
+    for command in (
+        ("status",),
+        ("locks", "list", "--timeout", "1s"),
+        ("backup", "--timeout", "10ms", "./x"),
+    ):
+        ran = shell.run(*command)
+        assert "/nonexistent/Token" in ran.out + ran.err, ran
