@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Install or upgrade Coterie on this machine, and set up a node or its backups with systemd.
 
-Run it as root. Each form first installs the program of this checkout:
+Run it as root. If the program is missing, each form first installs that of this checkout.
 
-  deploy/install.py                only the program
+  deploy/install.py                install the program, or change it to the version of this checkout
   deploy/install.py node n1        a node for the programs of this machine
   deploy/install.py node n2 --certs ~/certs n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
                                    a node for other machines, with TLS and access control
@@ -49,7 +49,7 @@ UNITS = Path("/etc/systemd/system")
 NODE_UNIT = "coterie.service"
 BACKUP_UNITS = ("coterie-backup.service", "coterie-backup.timer")
 
-USER = "coterie"
+USER, BACKUP_USER = "coterie", "coterie-backup"
 LOOPBACK = "127.0.0.1"
 HTTP_PORT, PEER_PORT = 7101, 7201
 START_S_MAX = 60
@@ -150,18 +150,12 @@ class Node:
         self._check_address()
 
     def _check_is_same_node(self) -> None:
-        import tomllib  # noqa: PLC0415 - an earlier Python must reach the check of its version
-
-        try:
-            kept = tomllib.loads(SETTINGS.read_text())
-        except tomllib.TOMLDecodeError as error:
-            raise Failed(f"{SETTINGS} is not valid TOML: {error}; correct that line") from None
-        wanted = tomllib.loads(self.settings())
-        for key in ("cluster", "node", "listen"):
-            if kept.get(key) != wanted[key]:
+        kept, wanted = parse_settings(SETTINGS.read_text()), parse_settings(self.settings())
+        for key in ("cluster", "node", "listen", "peers"):
+            if kept.get(key) != wanted.get(key):
                 raise Failed(
-                    f'{SETTINGS} has {key} = "{kept.get(key, "")}", not "{wanted[key]}"; '
-                    "to upgrade, give no arguments; to get new settings, move that file away"
+                    f"{SETTINGS} has {key} = {kept.get(key)}, but the arguments give {wanted.get(key)}; "
+                    "to get new settings, move that file away; to upgrade, give no arguments"
                 )
 
     def _check_address(self) -> None:
@@ -193,29 +187,29 @@ class Node:
 
     def set_up(self) -> str:
         """Create the missing files, start the node unless it runs, and return the next step."""
-        try:
-            pwd.getpwnam(USER)
-        except KeyError:
-            options = ("--system", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
-            run("useradd", *options, "--user-group", USER)
+        create_user(USER)
         run("install", "--directory", "--mode=0750", f"--group={USER}", SETTINGS.parent)
         had_settings = SETTINGS.exists()
         for name, content in self._files().items():
             create(SETTINGS.parent / name, content, "root" if name == SETTINGS.name else USER)
         create_units(NODE_UNIT)
         run("systemctl", "enable", "coterie")
-        if node_pid() is not None:
-            return "coterie status" if had_settings else "systemctl restart coterie"
-        self._start()
+        if node_pid() is None:
+            self._start()
+        elif not had_settings:
+            return "systemctl restart coterie"
+        where = "" if self.certs is None else "on the admin machine, "
         if had_settings:
-            return "coterie status"
-        if self.certs is None:
-            return "coterie init"
-        return (
-            "on the admin machine, one of these:\n"
-            "  for a new cluster, when all its nodes run:  coterie init\n"
-            f"  for a running cluster:  coterie members add {self.name} {at(self.host, PEER_PORT)}"
-        )
+            return f"{where}coterie status"
+        choices = {
+            "coterie init": "found a new cluster, when all its nodes run",
+            "coterie init --from-backup FILE": "restore a cluster that you have lost",
+        }
+        if len(self.peers) > 1:
+            own = at(self.host, PEER_PORT)
+            choices[f"coterie members add {self.name} {own}"] = "join a running cluster"
+        lines = (f"\n  {command:<40} # {purpose}" for command, purpose in choices.items())
+        return f"{where}one of these:{''.join(lines)}"
 
     def _files(self) -> dict[str, bytes]:
         # The settings come last: if the script is interrupted, they never name a missing key.
@@ -234,6 +228,16 @@ class Node:
 def node_pid() -> int | None:
     """Return the process of the node's unit; None if it does not run."""
     return int(run("systemctl", "show", "--property=MainPID", "--value", "coterie")) or None
+
+
+def parse_settings(text: str) -> dict[str, object]:
+    """Parse the text of the settings file."""
+    import tomllib  # noqa: PLC0415 - an earlier Python must reach the check of its version
+
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise Failed(f"{SETTINGS} is not valid TOML: {error}; correct that line") from None
 
 
 def check_settings(version: Path, file: Path, user: str) -> None:
@@ -270,8 +274,10 @@ class Backups:
     def check(self) -> None:
         """Check the arguments against the files of this machine."""
         if self.certs is None:
-            if not SETTINGS.exists():
-                raise Failed("this machine has no node; give --certs and the endpoints")
+            if not SETTINGS.exists() or parse_settings(SETTINGS.read_text()).get("access"):
+                raise Failed(
+                    "this machine has no node without tokens; give --certs and the endpoints"
+                )
             return
         for name in ("ca.pem", "backup-token"):
             read_from(self.certs, name)
@@ -280,6 +286,7 @@ class Backups:
 
     def set_up(self) -> str:
         """Create the missing files, save the first backup, and return the next step."""
+        create_user(BACKUP_USER)
         if self.certs is not None:
             self.ACCESS.parent.mkdir(exist_ok=True)
             create(self.ACCESS, self.access().encode())
@@ -353,11 +360,12 @@ def build(version: Path) -> None:
 
 def switch_to(version: Path) -> None:
     """Let all programs that start from now on use this version."""
-    link = VERSIONS / "next"
+    earlier, link = PROGRAM.readlink() if PROGRAM.is_symlink() else version, VERSIONS / "next"
     link.unlink(missing_ok=True)
     link.symlink_to(version)
     link.replace(PROGRAM)
-    print(f"{PROGRAM} is {version}")
+    change = "" if earlier == version else f", instead of {earlier.name}"
+    print(f"{PROGRAM} is version {version.name}{change}")
     if not os.path.lexists(COMMAND):
         COMMAND.symlink_to(PROGRAM / "bin/coterie")
     elif COMMAND.resolve() != (version / "bin/coterie").resolve():
@@ -393,6 +401,15 @@ def create(file: Path, content: bytes, owner: str = "root") -> None:
         os.fsync(new.fileno())
         os.link(new.name, file)
     print(f"created {file}")
+
+
+def create_user(name: str) -> None:
+    """Create a user and a group for a unit, unless they exist."""
+    try:
+        pwd.getpwnam(name)
+    except KeyError:
+        options = ("--system", "--home-dir", "/nonexistent", "--shell", "/usr/sbin/nologin")
+        run("useradd", *options, "--user-group", name)
 
 
 def create_units(*names: str) -> None:
@@ -528,18 +545,27 @@ def install(service: Node | Backups | None) -> str:
     VERSIONS.mkdir(parents=True, exist_ok=True)
     # A second run would take the folder that the first one is building for a failed attempt.
     fcntl.flock(os.open(VERSIONS, os.O_RDONLY), fcntl.LOCK_EX)
-    build(version := folder_of_version())
+    if service is None or not PROGRAM.exists():
+        build(version := folder_of_version())
+    else:
+        # This checkout may be an old one, and the operator has not asked for another version.
+        version = PROGRAM.readlink()
     if SETTINGS.exists():
         check_settings(version, SETTINGS, USER)
     elif isinstance(service, Node):
         service.check_with(version)
 
     switch_to(version)
-    next_step = "coterie --help" if service is None else service.set_up()
+    if service is not None:
+        next_step = service.set_up()
+    elif SETTINGS.exists() and node_pid() is None:
+        next_step = "systemctl start coterie"
+    else:
+        next_step = "coterie --help"
     report_changed_units()
     if runs_other_version(version):
         return (
-            "the node still runs its earlier version. While coterie status is healthy, run this on "
+            "the node still runs another version. While the cluster is healthy, run this on "
             "one machine at a time:\n  systemctl restart coterie"
         )
     return next_step

@@ -17,7 +17,7 @@ from tests.docs.pages import blocks_of, text_of
 
 pytestmark = MARKS
 
-BACKUP = "production-20260301T080000Z.backup"
+BACKUP = "production-20260301T080000Z-91be04c7.backup"
 AS_ADMIN = ". /etc/coterie-admin/admin.sh"
 ADDRESSES = "10.0.0.1:7101,10.0.0.2:7101,10.0.0.3:7101"
 NAMES = "n1.coterie.example:7101,n2.coterie.example:7101,n3.coterie.example:7101"
@@ -109,7 +109,7 @@ def test_one_machine_runs_jobs_is_restored_and_leaves_the_loopback_interface(
     machines: list[Shell],
 ) -> None:
     server, other = machines[0], machines[3]
-    assert "Next: coterie init" in server.follow("systemd.md#one")
+    assert "coterie init --from-backup" in server.follow("systemd.md#one")
     install_shop(server)
     server.follow("systemd.md#worker")
     until_logged(server, "Welcome, Ann")
@@ -126,6 +126,7 @@ def test_one_machine_runs_jobs_is_restored_and_leaves_the_loopback_interface(
     # The disk is lost, with the local backups.
     server.run(in_shop("python -c 'import shop; shop.welcome.put(\"Saved\")'"))
     server.follow("systemd.md#one-backups")
+    assert ".backup" in server.run("tar --create /var/lib/coterie-backups | tar --list")
     other.follow("systemd.md#fetch")
     server.run("rm /var/lib/coterie-backups/*")
     server.follow("systemd.md#empty")
@@ -147,8 +148,15 @@ def test_one_machine_runs_jobs_is_restored_and_leaves_the_loopback_interface(
     until_logged(server, "Welcome, Kept")
     until_logged(server, "Welcome, Bob")
     server.run(in_shop("coterie schedules apply shop:app"))
+    server.follow("systemd.md#doctor", {"journalctl": f"{AS_ADMIN}; journalctl"})
     add_two_nodes(machines)
-    assert "3 voters" in server.run(f"{AS_ADMIN}; coterie status --wait 1m")
+    # An operator may repeat this step. The loops of step 2 do not name the hosts of the clients.
+    server.follow("systemd.md#grow")
+    server.follow("systemd.md#certificates")
+    for node in machines[:3]:
+        node.follow("systemd.md#renew")
+        node.follow("systemd.md#restart")
+        assert "3 voters" in server.run(f"{AS_ADMIN}; coterie status --wait 1m")
 
 
 def test_one_node_grows_under_a_running_worker_and_then_fails(machines: list[Shell]) -> None:
@@ -225,7 +233,9 @@ def test_the_script_changes_nothing_if_an_argument_is_wrong(machines: list[Shell
         *("ca.pem", "coterie.toml", "n1.key", "n1.pem", "secret")
     ]
     refused(node, "/etc/coterie/secret differs", "openssl rand -hex 32 > secret")
-    refused("node n1", 'has listen = "10.0.0.1:7201"')
+    refused("node n1", "has listen = 10.0.0.1:7201")
+    refused(node.replace("10.0.0.3", "10.0.0.33"), "has peers =")
+    refused("backups", "no node without tokens")
 
 
 def test_the_script_keeps_edits_and_a_failed_upgrade_keeps_the_version(
@@ -273,6 +283,8 @@ def test_the_script_keeps_edits_and_a_failed_upgrade_keeps_the_version(
     assert "9.0.0" not in server.follow("systemd.md#wait")
     server.follow("systemd.md#restart")
     assert "9.0.0" in server.follow("systemd.md#wait")
+    server.follow("systemd.md#one-backups")
+    assert "9.0.0" in server.run("coterie --version"), "the old checkout has changed the version"
     # Going back needs no package index.
     server.run("PIP_FIND_LINKS=/nonexistent deploy/install.py")
     server.follow("systemd.md#restart")
