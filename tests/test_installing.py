@@ -186,3 +186,27 @@ def test_a_node_refuses_the_lowest_versions_and_works_at_its_floors(
     subprocess.run([*upgrade, "--constraint", constraints], check=True)
     subprocess.run([*serve, "--print-config"], check=True)
     run_short_tests(python, *AT_THE_FLOORS)
+
+
+@pytest.mark.parametrize("version", ["6.2.5", "7.3.1"])
+def test_the_plugin_works_with_an_old_pytest(tmp_path: Path, version: str) -> None:
+    """Pytest loads the plugin in each project that has Coterie, so an error would stop all its tests."""
+    venv.create(tmp_path / "pip", with_pip=True)
+    install = [tmp_path / "pip/bin/pip", "install", "--quiet", "--target", tmp_path / "old"]
+    subprocess.run([*install, f"pytest=={version}", "pluggy==1.0.0"], check=True)
+    (tmp_path / "test_shop.py").write_text(
+        "def test_fast(coterie): assert coterie.client().tube('mail').put('hello')\n"
+        "def test_with_the_log_of_the_nodes(coterie_cluster): assert False\n"
+    )
+    # The other plugins of this environment need a new pytest.
+    environ = {"PYTHONPATH": str(tmp_path / "old"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    ended = subprocess.run(
+        [sys.executable, "-m", "pytest", "-p", "coterie.testing.plugin", "test_shop.py"],
+        cwd=tmp_path,
+        env=os.environ | environ,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    for text in (f"pytest-{version}", "- coterie nodes -", "1 failed, 1 passed"):
+        assert text in ended.stdout, ended.stdout + ended.stderr

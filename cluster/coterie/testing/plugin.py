@@ -1,19 +1,23 @@
 """The pytest plugin: fixtures, marks and settings. `pytest --fixtures` lists them.
 
 It imports only pytest at first, because pytest loads this file in every environment where Coterie
-is installed.
+is installed. For the same reason, it must work with pytest 6.2 and pluggy 1.0, which lack `stash` and `wrapper`.
 """
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Generator, Iterator
+from contextlib import nullcontext
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 import pytest
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
+
+    from pluggy import Result
 
     from coterie.testing.processes import ProcessCluster
     from coterie.testing.virtual import VirtualCluster
@@ -25,9 +29,9 @@ FIXTURES = frozenset({"coterie", "coterie_cluster", "coterie_fresh_cluster"})
 MARKS = ("coterie_nodes", "coterie_log_level", "coterie_access")
 LINES_SHOWN = 200
 
-_SHARED = pytest.StashKey["ProcessCluster"]()
+_SHARED: dict[pytest.Config, ProcessCluster] = {}
 # The clusters of a test, and the number of lines each had written when the test began.
-_OF_TEST = pytest.StashKey[dict["ProcessCluster", int]]()
+_OF_TEST: WeakKeyDictionary[pytest.Item, dict[ProcessCluster, int]] = WeakKeyDictionary()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -118,9 +122,9 @@ def coterie_cluster(
         _isolated(*cluster.urls),
         _for_apps(cluster),
     ):
-        request.config.stash[_SHARED] = cluster
+        _SHARED[request.config] = cluster
         yield cluster
-        del request.config.stash[_SHARED]
+        del _SHARED[request.config]
 
 
 @pytest.fixture
@@ -142,13 +146,11 @@ def coterie_fresh_cluster(
         yield cluster
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, None]:
     """Also isolate those fixtures of a test that begin before ours, or end after them."""
-    if FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
-        return (yield)
-    with _isolated():
-        return (yield)
+    with nullcontext() if FIXTURES.isdisjoint(getattr(item, "fixturenames", ())) else _isolated():
+        yield
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -163,28 +165,27 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
                 f"{mark} only applies to coterie_fresh_cluster; coterie_cluster is shared: set "
                 f"{mark} in the settings of pytest"
             )
-    shared = item.config.stash.get(_SHARED, None)
+    shared = _SHARED.get(item.config)
     if shared is not None:
         _of_test(item)[shared] = shared.lines_heard
         shared.make_whole()
 
 
-@pytest.hookimpl(wrapper=True)
+@pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
-) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+) -> Generator[None, Result[pytest.TestReport], None]:
     """Add the log of the nodes to the report of a failed test."""
-    report = yield
-    if report.failed:
+    outcome = yield
+    if outcome.excinfo is None and (report := outcome.get_result()).failed:
         clusters = dict(_of_test(item))
-        shared = item.config.stash.get(_SHARED, None)
+        shared = _SHARED.get(item.config)
         if shared is not None and "coterie_cluster" in getattr(item, "fixturenames", ()):
             clusters.setdefault(shared, 0)
         for cluster, since in clusters.items():
             report.sections.append(("coterie nodes", _log_of(cluster, since)))
     if call.when == "teardown":
-        _of_test(item).clear()
-    return report
+        _OF_TEST.pop(item, None)
 
 
 def _isolated(*defaults: str) -> AbstractContextManager[None]:
@@ -209,7 +210,7 @@ def _log_of(cluster: ProcessCluster, since: int) -> str:
 
 
 def _of_test(item: pytest.Item) -> dict[ProcessCluster, int]:
-    return item.stash.setdefault(_OF_TEST, {})
+    return _OF_TEST.setdefault(item, {})
 
 
 def _processes(
