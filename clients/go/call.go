@@ -217,7 +217,7 @@ func isTooLate(ctx context.Context, waited time.Duration) bool {
 // unreachableHint returns what to do if no node responds.
 func (c *Client) unreachableHint() string {
 	return "check that the cluster runs at " + strings.Join(c.config.Endpoints, ", ") +
-		" (Config.Endpoints or COTERIE_ENDPOINTS; with TLS, also set COTERIE_CA), or start one on this machine with: coterie dev"
+		" (Config.Endpoints or COTERIE_ENDPOINTS; with TLS, also set COTERIE_CA); for development, start one with: coterie dev"
 }
 
 // insist gives a write an idempotency key, and repeats it.

@@ -180,7 +180,7 @@ export class Connection {
       if (!(failure instanceof ProblemError)) {
         message +=
           `; check that the cluster runs at ${this.platform.endpoints.join(", ")} (the option endpoints, or ` +
-          "COTERIE_ENDPOINTS; with TLS, also set COTERIE_CA), or start one on this machine with: coterie dev";
+          "COTERIE_ENDPOINTS; with TLS, also set COTERIE_CA); for development, start one with: coterie dev";
       }
       return new UnavailableError(message, { definite: isDefinite(), cause: failure });
     };

@@ -37,6 +37,7 @@ READY_WITHIN_S = 60.0
 POLL_EVERY_S = 0.5
 # Long enough to type a command, and to see that the cluster works without the node.
 RESTART_AFTER_S = 10.0
+ENABLED_UNIT = Path("/etc/systemd/system/multi-user.target.wants/coterie.service")
 
 
 @click.command("dev", epilog=EPILOG)
@@ -83,6 +84,13 @@ def command(
         fronts=tuple(MODULES) if fronts else (),
         front_base=front_base,
     )
+    # If the real node of this machine is down, its application would put jobs into this cluster instead.
+    if ENABLED_UNIT.exists() and any(str(m.http) in DEFAULT_ENDPOINTS.split(",") for m in members):
+        exit_with(
+            1,
+            "coterie dev: this machine has a node for production; if it is down, run systemctl start coterie. "
+            "For a second cluster, add --http-base 8101 --peer-base 8201",
+        )
     screen = Screen(is_verbose=verbose)
     running = local.LocalCluster(data, members, on_line=screen.line)
     try:
