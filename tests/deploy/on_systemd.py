@@ -113,6 +113,7 @@ def test_one_machine_runs_jobs_is_restored_and_leaves_the_loopback_interface(
     install_shop(server)
     server.follow("systemd.md#worker")
     until_logged(server, "Welcome, Ann")
+    server.follow("systemd.md#deploy")
 
     # A stop lets a job finish, and the program that it has started.
     server.run(in_shop("python -c 'import shop; shop.convert.put()'"))
@@ -128,7 +129,8 @@ def test_one_machine_runs_jobs_is_restored_and_leaves_the_loopback_interface(
     server.follow("systemd.md#one-backups")
     assert ".backup" in server.run("tar --create /var/lib/coterie-backups | tar --list")
     other.follow("systemd.md#fetch")
-    server.run("rm /var/lib/coterie-backups/*")
+    server.run("rm /var/lib/coterie-backups/*; systemctl stop coterie")
+    assert b"run systemctl start coterie" in server.attempt("timeout 60 coterie dev").stderr
     server.follow("systemd.md#empty")
     newest = other.run("cd /var/backups/coterie; rsync * 10.0.0.1:; ls").split()[-1]
     server.follow("systemd.md#restore", {f"/var/lib/coterie-backups/{BACKUP}": f"~/{newest}"})

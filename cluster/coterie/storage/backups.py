@@ -44,7 +44,7 @@ class BackupInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         cluster, node: names of the cluster, and of the node that wrote the backup.
-        cluster_id: differs after each `coterie init`, also with the same name; empty in backups of 0.5.0.
+        cluster_id: the id of the cluster, which changes with each `coterie init`; empty in backups of 0.5.0.
         index, term: the last log entry that it includes.
         last_token: the newest fencing token.
         level: feature level of the cluster.
