@@ -262,7 +262,7 @@ def _delete_old(folder: Path, info: BackupInfo, size: int, keep: int) -> None:
     """Delete the files of processes that were killed, and the oldest backups of a cluster.
 
     Args:
-        info, size: of its newest backup.
+        info, size: the description and the bytes of its newest backup.
     """
     for left in folder.glob(".new.*.backup.tmp"):
         with contextlib.suppress(FileNotFoundError):
