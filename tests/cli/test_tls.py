@@ -186,7 +186,7 @@ async def test_the_sdk_and_the_command_line_read_the_same_variables(
         if way != "direct":
             variables["HTTPS_PROXY"] = f"me:p%40ss@127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
             variables["NO_PROXY"] = "127.0.0.1" if way == "no_proxy" else "example.com"
-        # These names take precedence, and an earlier test with toxiproxy has set one of them.
+        # These names take precedence. One of them is set while a fixture runs toxiproxy.
         monkeypatch.delenv("no_proxy", raising=False)
         monkeypatch.delenv("https_proxy", raising=False)
         for name, value in variables.items():
