@@ -65,7 +65,7 @@ Examples:
 
 Exit codes: 0 healthy, 1 degraded (it serves requests, but has a problem), 2 unknown (access is denied),
 4 unavailable (no leader, no node responds, or the endpoints belong to different clusters). Healthy means that you
-can stop a node. Other warnings, such as a failing tube or a full memory, are shown, but do not change the exit code.
+can stop a node, unless it is the only one. Other warnings, such as a failing tube or a full memory, are shown, but do not change the exit code.
 """
 
 
