@@ -532,15 +532,8 @@ class Testbed(LocalCluster):
             return 0
 
     def holdings(self, name: str) -> dict[str, int]:
-        """Return the number of open "descriptors" of a node's process, and its "memory" in MiB;
-        zeros if unknown.
-        """
-        process = Path(f"/proc/{self.pid_of(name)}")
-        try:
-            resident = int((process / "statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-            return {"descriptors": len(list((process / "fd").iterdir())), "memory": resident >> 20}
-        except OSError:
-            return {"descriptors": 0, "memory": 0}
+        """Return `holdings_of` the process of a node."""
+        return holdings_of(self.pid_of(name))
 
     def output(self, name: str) -> tuple[str, ...]:
         """Return the end of a node's output, oldest line first."""
@@ -623,6 +616,16 @@ class Testbed(LocalCluster):
         self._logs[name].write(f"--- {name} {processes.ending_of(returncode)}\n")
         self._logs[name].flush()
         self.progress.mark()
+
+
+def holdings_of(pid: int) -> dict[str, int]:
+    """Return the number of open "descriptors" of a process, and its resident "memory" in MiB; zeros if unknown."""
+    process = Path(f"/proc/{pid}")
+    try:
+        resident = int((process / "statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+        return {"descriptors": len(list((process / "fd").iterdir())), "memory": resident >> 20}
+    except OSError:
+        return {"descriptors": 0, "memory": 0}
 
 
 @contextlib.asynccontextmanager

@@ -81,6 +81,12 @@ def test_a_record_is_judged_and_drawn(change: dict[str, Any], failed: list[str])
     assert record.incident in ET.fromstring(report.chart(record)).itertext()
 
 
+def test_the_resources_are_drawn() -> None:
+    usage = {"go <steady>": {"memory": [(100.0, 10.0), (300.0, 47.0)], "processes": [(200.0, 0.0)]}}
+    texts = {*ET.fromstring(report.usage_chart(replace(GOOD, usage=usage))).itertext()}
+    assert {"go <steady>", "47", "0"} <= texts
+
+
 def test_the_times_of_the_table() -> None:
     assert (GOOD.warning_s, GOOD.alert_s, GOOD.recovery_s) == (100, 100, 30)
     assert replace(GOOD, finished=work(locks=range(100, 2_000))).recovery_s == math.inf

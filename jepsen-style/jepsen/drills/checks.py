@@ -26,6 +26,9 @@ RATE_WINDOW_S: Final = 30
 
 CHECKS: Final = ("notices", "says why", "contains", "recovers", "safe")
 
+Usage = dict[str, dict[str, list[tuple[float, float]]]]
+"""By program and resource, the times and the values of the samples."""
+
 
 class Record(msgspec.Struct, kw_only=True):
     """The events and measurements of a drill. Times are seconds since its start; see also `Scenario` and `Application`.
@@ -37,6 +40,7 @@ class Record(msgspec.Struct, kw_only=True):
         transcript: the warnings and advice that the operator has read, and the commands that followed.
         faults: failures that were found during the run, by check.
         figures: further measurements, as sentences.
+        usage: the resources of the programs, if the script measures them.
     """
 
     name: str
@@ -58,6 +62,7 @@ class Record(msgspec.Struct, kw_only=True):
     transcript: list[str]
     faults: dict[str, list[str]]
     figures: list[str]
+    usage: Usage = {}
 
     def first(self, problem: str) -> float:
         """Return the time from the cause until a warning or an alert appeared; infinite if it did not."""

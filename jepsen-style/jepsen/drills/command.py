@@ -14,6 +14,7 @@ import time
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -24,7 +25,7 @@ from jepsen.drills import drill, reminders, report
 from jepsen.drills.checks import Record, failures
 from jepsen.drills.clock import SkippingLoop
 from jepsen.drills.drill import Scenario
-from jepsen.drills.long_run import LONG_RUN
+from jepsen.drills.long_run import LONG_RUN, MINUTES_MIN
 from jepsen.drills.scenarios import SCENARIOS
 from jepsen.drills.undone import FIXES
 
@@ -46,6 +47,12 @@ def main() -> int:
     parser.add_argument(
         "--jobs", type=int, default=2, help="drills at the same time, except heavy ones"
     )
+    parser.add_argument(
+        "--minutes",
+        type=float,
+        default=LONG_RUN.minutes,
+        help="length of long-run, without its set-up and its end; default: %(default)s",
+    )
     parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "store" / "drills")
     parser.add_argument(
         "--publish",
@@ -63,7 +70,12 @@ def main() -> int:
     options = parser.parse_args()
     if unknown := set(options.names) - set(BY_NAME):
         parser.error(f"unknown drill {min(unknown)}; see --help")
-    chosen = [BY_NAME[name] for name in options.names] or SCENARIOS
+    if options.minutes < MINUTES_MIN:
+        parser.error(f"--minutes is {options.minutes:g}; the incidents need at least {MINUTES_MIN}")
+    chosen = [
+        replace(LONG_RUN, minutes=options.minutes) if name == LONG_RUN.name else BY_NAME[name]
+        for name in options.names
+    ] or SCENARIOS
     out = options.out.absolute()
     if options.publish:
         return publish(_results(out, options.names or BY_NAME), PAGES)
@@ -116,6 +128,11 @@ def publish(records: Mapping[str, Record], pages: Path) -> int:
     for file in (pages / "assets" / "drills").glob("*.svg"):
         if file.stem in records:
             file.write_text(report.chart(records[file.stem]), "utf-8")
+    for name, record in records.items():
+        if record.usage:
+            (pages / "assets" / "drills" / f"{name}-usage.svg").write_text(
+                report.usage_chart(record), "utf-8"
+            )
     print(f"new results: {' '.join(records) or 'none'}")
     if missing := [one.name for one in SCENARIOS if one.incident not in rows]:
         print(f"no results of {' '.join(missing)}; run these drills too", file=sys.stderr)
@@ -151,7 +168,7 @@ def _run(scenario: Scenario, out: Path, undone: str | None = None) -> bool:
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     process = multiprocessing.get_context("spawn").Process(
-        target=_in_process, args=(scenario.name, folder, undone), daemon=True
+        target=_in_process, args=(scenario.name, scenario.minutes, folder, undone), daemon=True
     )
     process.start()
     process.join()
@@ -159,6 +176,8 @@ def _run(scenario: Scenario, out: Path, undone: str | None = None) -> bool:
         print(f"{scenario.name}: NOT COMPLETED; see {folder / 'drill.log'}", flush=True)
         return False
     (folder / "chart.svg").write_text(report.chart(record), encoding="utf-8")
+    if record.usage:
+        (folder / "usage.svg").write_text(report.usage_chart(record), encoding="utf-8")
     cells = ", ".join(
         f"{head} {cell}" for head, cell in zip(report.HEAD[1:], report.row(record)[1:], strict=True)
     )
@@ -174,8 +193,8 @@ def _run(scenario: Scenario, out: Path, undone: str | None = None) -> bool:
     return not any(failures(record).values())
 
 
-def _in_process(name: str, folder: Path, undone: str | None) -> None:
-    scenario = BY_NAME[name]
+def _in_process(name: str, minutes: float, folder: Path, undone: str | None) -> None:
+    scenario = replace(BY_NAME[name], minutes=minutes)
     with (folder / "drill.log").open("w") as log:
         for stream in sys.stdout, sys.stderr:
             os.dup2(log.fileno(), stream.fileno())

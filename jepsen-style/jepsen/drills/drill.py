@@ -16,7 +16,7 @@ from typing import Final
 from jepsen.checkers.replicas import Replicas
 from jepsen.checkers.uses import OneHolder
 from jepsen.drills.application import Application
-from jepsen.drills.checks import NOTICE_S_MAX, RECOVERY_S_MAX, Record
+from jepsen.drills.checks import NOTICE_S_MAX, RECOVERY_S_MAX, Record, Usage
 from jepsen.drills.monitoring import Monitor
 from jepsen.drills.sites import RealSite, Site, real_site, virtual_site
 from jepsen.testbed import Testbed
@@ -44,6 +44,8 @@ class Scenario:
         exemptions: the reasons why checks do not apply, by check.
         drains_within_s: time limit for the backlog and the warnings to end.
         is_heavy: it needs the whole machine.
+        machines: number of client machines that have their own links to the nodes.
+        minutes: the length of a script that can have any length.
     """
 
     script: Callable[[Drill], Awaitable[None]]
@@ -59,6 +61,8 @@ class Scenario:
     drains_within_s: float = 300
     has_disk_faults: bool = False
     is_heavy: bool = False
+    machines: int = 0
+    minutes: float = 0
 
     @property
     def name(self) -> str:
@@ -72,16 +76,18 @@ class Scenario:
 
 
 class Drill:
-    """The tools of a script. See `Record` for the attributes."""
+    """The tools of a script. See `Record` and `Scenario` for the attributes."""
 
-    def __init__(self, site: Site, app: Application) -> None:
+    def __init__(self, site: Site, app: Application, minutes: float = 0) -> None:
         self.site = site
         self.app = app
+        self.minutes = minutes
         self.monitor = Monitor(site, app)
         self.began = self.ended = 0.0
         self.expected: list[str] = []
         self.transcript: list[str] = []
         self.figures: list[str] = []
+        self.usage: Usage = {}
         self.faults: defaultdict[str, list[str]] = defaultdict(list)
 
     @property
@@ -168,6 +174,7 @@ async def run(scenario: Scenario, folder: Path) -> Record:
             scenario.settings,
             has_disk_faults=scenario.has_disk_faults,
             nodes=scenario.real_nodes,
+            slots=scenario.machines,
         )
     ) as site:
         asyncio.get_running_loop().set_exception_handler(
@@ -176,7 +183,7 @@ async def run(scenario: Scenario, folder: Path) -> Record:
         if scenario.prepare:
             await scenario.prepare(site)
         app = Application(site, scenario.period_s or (5 if is_virtual else 0.5))
-        drill = Drill(site, app)
+        drill = Drill(site, app, scenario.minutes)
         try:
             await app.start()
             app.spawn(drill.monitor.run())
@@ -221,4 +228,5 @@ async def run(scenario: Scenario, folder: Path) -> Record:
         transcript=drill.transcript,
         faults=dict(drill.faults),
         figures=drill.figures,
+        usage=drill.usage,
     )

@@ -23,6 +23,12 @@ HEAD: Final = (
 _WIDTH, _LEFT, _RIGHT, _TOP, _ROW = 760, 76, 744, 52, 22
 _BINS_MAX: Final = 120
 _RATE_SHOWN_MAX: Final = 2
+_RESOURCES: Final = {
+    "memory": "main process, MiB",
+    "descriptors": "its descriptors",
+    "processes": "processes",
+    "total memory": "all processes, MiB",
+}
 
 
 def duration(seconds: float | None) -> str:
@@ -79,6 +85,7 @@ def page(records: Sequence[Record]) -> str:
         parts += (
             f"<h2>{record.name}</h2>",
             chart(record),
+            usage_chart(record) if record.usage else "",
             "<pre>",
             *map(escape, details(record)),
             "</pre>",
@@ -132,6 +139,51 @@ def chart(record: Record) -> str:
             f'<text x="{x(at)}" y="{bottom + 17}" text-anchor="middle">{at // unit_s} {unit}</text>'
         )
     return "\n".join((*parts, "</svg>", ""))
+
+
+def usage_chart(record: Record) -> str:
+    """Return an SVG with a row for each program, and a plot of each of its resources. Each plot begins at zero."""
+    width, height, left = 160, 44, 112
+    bottom = _TOP + height * len(record.usage)
+    parts = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" viewBox="0 0 {_WIDTH} {bottom + 8}" font-family="sans-serif" font-size="11" fill="#1f2933">',
+        '<rect width="100%" height="100%" rx="6" fill="#fff"/>',
+        f'<text x="12" y="20" font-size="13" font-weight="bold">Resources during {(record.ended - record.began) / 60:.0f} minutes; each plot shows its maximum</text>',
+        *(
+            f'<text x="{left + width * column}" y="44">{title}</text>'
+            for column, title in enumerate(_RESOURCES.values())
+        ),
+    ]
+    for number, (program, series) in enumerate(record.usage.items(), 1):
+        base = _TOP + height * number - 4
+        parts.append(
+            f'<text x="{left - 8}" y="{base - 12}" text-anchor="end">{escape(program)}</text>'
+        )
+        for column, resource in enumerate(_RESOURCES):
+            if samples := series.get(resource):
+                x, top = left + width * column, max(value for _, value in samples)
+                peaks = _peaks(samples, record.began, record.ended)
+                steps = "".join(
+                    f"V{base - (height - 8) * peak / (top or 1):.0f}h1" for peak in peaks
+                )
+                parts.append(f'<path d="M{x} {base}{steps}V{base}" fill="#5b8db8"/>')
+                parts.append(
+                    f'<text x="{x + _BINS_MAX + 4}" y="{base - height + 17}">{top:.0f}</text>'
+                )
+    return "\n".join((*parts, "</svg>", ""))
+
+
+def _peaks(samples: Sequence[tuple[float, float]], begin: float, end: float) -> Iterator[float]:
+    """Yield the largest sample of each bin. A bin without one repeats the last sample."""
+    times = [at for at, _ in samples]
+    edges = [
+        bisect_left(times, begin + (end - begin) * number / _BINS_MAX)
+        for number in range(_BINS_MAX + 1)
+    ]
+    for first, last in pairwise(edges):
+        yield max(
+            (value for _, value in samples[first:last]), default=samples[max(first - 1, 0)][1]
+        )
 
 
 def _rates(record: Record, kind: str) -> Iterator[tuple[float, float]]:

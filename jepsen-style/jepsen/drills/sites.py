@@ -206,7 +206,12 @@ class RealSite(Site):
 
 @contextlib.asynccontextmanager
 async def real_site(
-    folder: Path, settings: Mapping[str, object], *, has_disk_faults: bool, nodes: int = 3
+    folder: Path,
+    settings: Mapping[str, object],
+    *,
+    has_disk_faults: bool,
+    nodes: int = 3,
+    slots: int = 0,
 ) -> AsyncIterator[Site]:
     """Run a cluster with default settings, except those that are given."""
     program, shim = toxiproxy_server.prepare(), disk.build(TOOLS) if has_disk_faults else None
@@ -215,7 +220,13 @@ async def real_site(
     settings = {**dict.fromkeys(testbed.SETTINGS), **settings}
     with toxiproxy.serve(program) as server, contextlib.ExitStack() as after_nodes:
         async with testbed.opened(
-            folder, server, nodes=nodes, slots=0, settings=settings, equipment=["shim"], shim=shim
+            folder,
+            server,
+            nodes=nodes,
+            slots=slots,
+            settings=settings,
+            equipment=["shim"],
+            shim=shim,
         ) as bed:
             yield (site := RealSite(bed, after_nodes))
             site.complaints += [*map(str, bed.crashes), *map(": ".join, bed.complaints)]

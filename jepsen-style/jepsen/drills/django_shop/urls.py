@@ -1,11 +1,13 @@
-"""The view of the shop."""
+"""The views of the shop."""
+
+import json
 
 from django.db import transaction
 from django.http import HttpRequest, HttpResponse
 from django.urls import path
 
 from jepsen.drills.django_shop.models import Order
-from jepsen.drills.django_shop.tasks import send_invoice
+from jepsen.drills.django_shop.tasks import send_invoice, work
 
 
 def check_out(_: HttpRequest, number: int) -> HttpResponse:
@@ -17,4 +19,23 @@ def check_out(_: HttpRequest, number: int) -> HttpResponse:
     return HttpResponse()
 
 
-urlpatterns = [path("orders/<int:number>", check_out)]
+def enqueue(request: HttpRequest) -> HttpResponse:
+    """Enqueue a job of the long run in a transaction, and return the id of its result."""
+    body = json.loads(request.body)
+    with transaction.atomic():
+        result = work.enqueue(**body["arguments"])
+        transaction.set_rollback(body["rolls_back"])
+    return HttpResponse(result.id)
+
+
+def cancel(request: HttpRequest) -> HttpResponse:
+    """Cancel such a job."""
+    work.get_backend().cancel(json.loads(request.body)["id"], running=True)
+    return HttpResponse()
+
+
+urlpatterns = [
+    path("orders/<int:number>", check_out),
+    path("work", enqueue),
+    path("cancel", cancel),
+]
