@@ -43,6 +43,10 @@ SMOKE: tuple[tuple[str, str], ...] = (
 SOAK_MINUTES = 5.0
 
 
+class CombinationError(Exception):
+    """A workload cannot pass under a nemesis, even with a correct cluster."""
+
+
 def main() -> int:
     """Run the selected tests and print their results."""
     options = _options()
@@ -54,6 +58,9 @@ def main() -> int:
         plans = list(_plans(options))
     except KeyError as error:
         print(f"unknown {error.args[0]}; see --list", file=sys.stderr)
+        return 2
+    except CombinationError as error:
+        print(error, file=sys.stderr)
         return 2
     program = toxiproxy_server.prepare()
     if program is None:
@@ -98,14 +105,14 @@ async def _all(plans: Sequence[Plan], tools: Tools) -> int:
     """Run the plans one after the other, and print a table."""
     outcomes = []
     for plan in plans:
-        outcomes.append(outcome := await runner.run(plan, tools, echo=_echo, makers=_makers(plan)))
+        outcome = await runner.run(plan, tools, echo=_echo, makers=_makers(plan.system))
+        outcomes.append(outcome)
         _print(outcome)
     if len(outcomes) > 1:
         print()
         for outcome in outcomes:
             print(f"{_word(outcome):>10}  {outcome.plan.name}  {outcome.took_s:.0f} s")
-        if absent := set(nemeses.FAULTS).difference(*(outcome.counts for outcome in outcomes)):
-            print(f"  faults that did not occur: {','.join(sorted(absent))}")
+        _print_absent(set(nemeses.FAULTS).difference(*(outcome.counts for outcome in outcomes)))
     _print_outages([ms for outcome in outcomes for ms in outcome.outages_ms])
     return max((outcome.exit_code for outcome in outcomes), key=lambda code: (code == 1, code))
 
@@ -206,8 +213,9 @@ def _options() -> argparse.Namespace:
     )
     add("--jobs", type=int, default=1, metavar="N", help="number of parallel runs")
     add("--out", type=Path, default=STORE, metavar="FOLDER")
-    add("--smoke", action="store_true", help="run a fixed selection of short tests")
-    add(
+    add_mode = parser.add_mutually_exclusive_group().add_argument
+    add_mode("--smoke", action="store_true", help="run a fixed selection of short tests")
+    add_mode(
         "--soak",
         type=float,
         default=0.0,
@@ -229,6 +237,7 @@ def _plans(options: argparse.Namespace) -> Iterator[Plan]:
 
     Raises:
         KeyError: a name is unknown.
+        CombinationError: a fault loses writes, and a workload forbids that.
     """
     chosen = (
         list(SMOKE)
@@ -239,15 +248,16 @@ def _plans(options: argparse.Namespace) -> Iterator[Plan]:
             for workload in _workloads(options.workload, is_stock=options.stock)
         ]
     )
-    for _, nemesis in chosen:
+    system = _system(options)
+    for workload, nemesis in chosen:
         if nemesis not in nemeses.names():
             raise KeyError(f'nemesis "{nemesis}"')
+        _check_combination(workload, nemesis, system)
     seeds = range(options.seed, options.seed + 1)
     if options.seeds:
         first, _, after = options.seeds.partition(":")
         seeds = range(int(first), int(after))
     minutes = options.minutes or 3.0
-    system = _system(options)
     each = SMOKE_S / 60 if options.smoke else minutes / max(1, len(chosen) * len(seeds))
     # With one seed, all workloads would get the same faults, and end before the others have their turn.
     step = 0 if options.smoke or options.seeds else 1
@@ -266,6 +276,23 @@ def _plans(options: argparse.Namespace) -> Iterator[Plan]:
             )
 
 
+def _check_combination(workload: str, nemesis: str, system: System) -> None:
+    """Raise CombinationError if a fault of the nemesis loses writes, and the workload forbids that."""
+    for fault in nemeses.FAULTS.values():
+        if fault.loses_writes and nemesis in (fault.name, fault.family):
+            usable = _allowing_lost_writes(system)
+            if workload not in usable:
+                raise CombinationError(
+                    f'fault "{fault.name}" loses acknowledged writes, which workload "{workload}" '
+                    f"forbids; workloads that can be used: {','.join(usable) or 'none'}"
+                )
+
+
+def _allowing_lost_writes(system: System) -> list[str]:
+    """Return the names of the workloads that can run under every fault."""
+    return [name for name, make in _makers(system).items() if make().allows_lost_writes]
+
+
 def _system(options: argparse.Namespace) -> System:
     """Return the program that the nodes run.
 
@@ -277,8 +304,8 @@ def _system(options: argparse.Namespace) -> System:
     return COTERIE if options.plant is None else serve.system_of(options.plant)
 
 
-def _makers(plan: Plan) -> dict[str, Callable[[], Workload]]:
-    return STOCK if plan.system is stock.SYSTEM else workloads.WORKLOADS | workloads.BY_NAME_ONLY
+def _makers(system: System) -> dict[str, Callable[[], Workload]]:
+    return STOCK if system is stock.SYSTEM else workloads.WORKLOADS | workloads.BY_NAME_ONLY
 
 
 def _workloads(text: str, *, is_stock: bool = False) -> list[str]:
@@ -322,6 +349,18 @@ def _print(outcome: Outcome) -> None:
     _print_outages(outcome.outages_ms)
     print(f"  report: {outcome.folder / 'report.html'}")
     print(f"  again:  {outcome.plan.replay}", flush=True)
+
+
+def _print_absent(faults: set[str]) -> None:
+    """Print the faults that did not occur. Each list can be used as `NEMESIS`."""
+    losing = {name for name in faults if nemeses.FAULTS[name].loses_writes}
+    if others := faults - losing:
+        print(f"  faults that did not occur: {','.join(sorted(others))}")
+    if losing:
+        usable = ",".join(_allowing_lost_writes(COTERIE))
+        print(
+            f"  faults that did not occur, and need WORKLOAD={usable}: {','.join(sorted(losing))}"
+        )
 
 
 def _print_outages(outages_ms: Sequence[float]) -> None:

@@ -80,6 +80,11 @@ def test_the_searches_of_a_plant_are_valid(plant: Plant) -> None:
         assert plant.real.checks <= KNOWN_CHECKS
         assert plant.real.workload in workloads.WORKLOADS
         assert plant.real.nemesis in nemeses.names()
+        # Otherwise, the search would also fail without the bug.
+        assert workloads.make(plant.real.workload).allows_lost_writes or not any(
+            fault.loses_writes and plant.real.nemesis in (fault.name, fault.family)
+            for fault in nemeses.FAULTS.values()
+        )
 
 
 @pytest.mark.parametrize("plant", ZOO.values(), ids=lambda plant: plant.name)

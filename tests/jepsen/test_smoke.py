@@ -85,3 +85,60 @@ def test_an_invalid_name_is_refused(arguments: tuple[str, str]) -> None:
     ended = subprocess.run(command, capture_output=True, text=True, check=False)
     assert ended.returncode == 2
     assert "--list" in ended.stderr
+
+
+@pytest.mark.parametrize(
+    ("arguments", "fault", "workload"),
+    [
+        ("--workload jobs --nemesis restore-twice", "restore-twice", "jobs"),
+        ("--workload mixed --nemesis disasters", "restore", "mixed"),
+        ("--workload all --nemesis survivor", "survivor", "locks"),
+        ("--workload fenced,libraries --nemesis network,restore", "restore", "libraries"),
+        ("--workload jobs --nemesis restore --soak 1", "restore", "jobs"),
+    ],
+)
+def test_a_fault_that_loses_writes_is_refused_if_the_workload_forbids_that(
+    line: ModuleType,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    arguments: str,
+    fault: str,
+    workload: str,
+) -> None:
+    monkeypatch.setattr(sys, "argv", ["jepsen-style", *arguments.split()])
+    monkeypatch.setattr(line.toxiproxy_server, "prepare", lambda: pytest.fail("a run has started"))
+    assert line.main() == 2
+    assert capsys.readouterr().err == (
+        f'fault "{fault}" loses acknowledged writes, which workload "{workload}" forbids; '
+        "workloads that can be used: fenced,unfenced\n"
+    )
+
+
+def test_a_soak_cannot_be_a_smoke_test(line: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise, the pairs of the smoke test would be validated, and those of the soak would run."""
+    with pytest.raises(SystemExit):
+        plans(line, monkeypatch, "--smoke", "--soak", "1", "--nemesis", "restore")
+
+
+def test_all_faults_can_run_with_the_fenced_workloads(
+    line: ModuleType, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names = nemeses.names()
+    chosen = plans(line, monkeypatch, "--workload", "fenced,unfenced", "--nemesis", ",".join(names))
+    assert len(chosen) == 2 * len(names)
+
+
+def test_only_the_disasters_lose_writes() -> None:
+    """So `mixed`, which has no disasters, can run with every workload."""
+    for fault in nemeses.FAULTS.values():
+        assert fault.loses_writes == (fault.family == "disasters"), fault.name
+
+
+def test_the_faults_that_did_not_occur_can_be_run_as_printed(
+    line: ModuleType, capsys: pytest.CaptureFixture[str]
+) -> None:
+    line._print_absent({"kill-leader", "survivor", "restore"})
+    assert capsys.readouterr().out.splitlines() == [
+        "  faults that did not occur: kill-leader",
+        "  faults that did not occur, and need WORKLOAD=fenced,unfenced: restore,survivor",
+    ]

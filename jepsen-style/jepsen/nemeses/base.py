@@ -86,6 +86,8 @@ class Fault:
             that do not belong to the cluster at first.
         nodes_least: minimum size of the cluster.
         weight: relative frequency.
+        loses_writes: even a correct cluster may lose acknowledged writes, so the fault needs a workload
+            that `allows_lost_writes`.
     """
 
     name: str
@@ -95,6 +97,7 @@ class Fault:
     needs: frozenset[str] = frozenset()
     nodes_least: int = 3
     weight: int = 2
+    loses_writes: bool = False
 
 
 class Nemesis(Protocol):

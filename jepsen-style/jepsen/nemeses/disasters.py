@@ -1,7 +1,7 @@
 """Disasters: all nodes are lost, and a new cluster is made from a backup or from one data folder.
 
-Acknowledged writes may then be lost, so these faults are only for workloads that accept this: `fenced`
-and `unfenced`, whose store keeps the tokens that it has seen. `mixed` does not include them.
+Acknowledged writes may then be lost, so these faults are only for workloads that allow this
+(`Workload.allows_lost_writes`). The nemesis `mixed` does not include them.
 """
 
 from __future__ import annotations
@@ -139,7 +139,7 @@ async def _found(context: FaultContext, *command: str) -> None:
 _HOLD_S = (1.0, 3.0)
 
 FAULTS = (
-    Fault("restore", FAMILY, restore(1), _HOLD_S),
-    Fault("restore-twice", FAMILY, restore(2), _HOLD_S),
-    Fault("survivor", FAMILY, survivor, _HOLD_S),
+    Fault("restore", FAMILY, restore(1), _HOLD_S, loses_writes=True),
+    Fault("restore-twice", FAMILY, restore(2), _HOLD_S, loses_writes=True),
+    Fault("survivor", FAMILY, survivor, _HOLD_S, loses_writes=True),
 )

@@ -35,9 +35,13 @@ class Workload(ABC):
         pace_s: mean pause of a client between two operations.
         clients: number of clients; by default chosen by the workload.
         reply_filter: see `Links`.
+
+    Attributes:
+        allows_lost_writes: its checkers pass after a fault that `loses_writes`.
     """
 
     name = ""
+    allows_lost_writes = False
     clients = 6
 
     def __init__(

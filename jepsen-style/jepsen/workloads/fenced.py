@@ -81,6 +81,8 @@ class Fenced(Workload):
     """Two items, each protected by a lock of the same name."""
 
     name = "fenced"
+    # The data is in the store, outside the cluster. The store also keeps the tokens that it has seen.
+    allows_lost_writes = True
     is_fenced = True
     count = 2
 
