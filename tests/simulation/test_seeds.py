@@ -9,9 +9,12 @@ import os
 import subprocess
 import sys
 from dataclasses import replace
+from typing import Any
 
 import pytest
 
+from coterie.machine.kernel.entry import Origin
+from coterie.node.batcher import Batcher
 from jepsen.simulation import workloads
 from jepsen.simulation.ablations import ABLATIONS
 from jepsen.simulation.network import HARSH, TCP
@@ -113,6 +116,25 @@ def test_an_unknown_workload_is_refused() -> None:
 def test_all_profiles(profile: str) -> None:
     seeds = range(scaled(1))
     check([Job(seed, profile, seconds=SHORT_S) for seed in seeds])
+
+
+def test_a_long_error_fits_into_a_small_append(monkeypatch: pytest.MonkeyPatch) -> None:
+    """As on real nodes, a command may take a third of an append, because an entry has three queues."""
+    append_bytes = min(one.append_bytes_max or 1 << 30 for one in PROFILES.values())
+    add, sizes = Batcher.add, list[int]()
+
+    def measured(self: Batcher, origin: Origin, ack: int, requests: Any, *more: int) -> list[int]:
+        sizes.extend(len(one.body) for one in requests if "éé".encode() in one.body)
+        return add(self, origin, ack, requests, *more)
+
+    monkeypatch.setattr(Batcher, "add", measured)
+    for seed in range(50):
+        plan = make_plan(seed, profile="two-tails", seconds=SHORT_S, workload="jobs")
+        result = simulate(replace(plan, append_bytes_max=append_bytes))
+        assert result.invariant is None, result.detail
+        if sizes:
+            break
+    assert 0 < max(sizes) < append_bytes / 3
 
 
 @pytest.mark.long

@@ -122,7 +122,8 @@ class Plan:
         swap_bytes_max: with a larger state, a follower restarts to load a snapshot.
         lull_us: clients repeatedly pause for this time, and renew no sessions.
         queue: capacity of a leader for requests; small queues are often full.
-        append_bytes_max: with small values, followers catch up in many steps.
+        append_bytes_max: with small values, followers catch up in many steps. An entry must fit into an append
+            and takes commands from three queues, so keep each command of a workload below a third of this.
         election_max: maximum election timeout in seconds; small values cause concurrent elections.
         laws: names of the checks in laws.py that apply.
         drift: clocks run at 1 ± this.

@@ -144,6 +144,7 @@ def _settings(host: Host) -> NodeSettings:
         memory_max=memory_max,
         engine=EngineSettings(
             window=plan.window,
+            payload_bytes_max=plan.append_bytes_max - 2,
             append_bytes_max=plan.append_bytes_max,
             append_window_bytes=plan.append_bytes_max // 4,
             apply_bytes_max=plan.append_bytes_max // 32,

@@ -801,9 +801,9 @@ def _finish(client: Client, one: Reservation) -> Part:
         yield from client.call(TouchJob(job, token))
         yield Pause(rng.randrange(200 * MS))
     if draw < 0.25 or (one.max_failures in {1, 2} and draw > 0.7):
-        error = rng.choice(
-            (None, Failure("ValueError", "no"), Failure("E", "é" * 900, client.name))
-        )
+        # Some profiles have small appends, and a command must fit; see `Plan.append_bytes_max`.
+        message = "é" * min(900, client.world.plan.append_bytes_max // 8)
+        error = rng.choice((None, Failure("ValueError", "no"), Failure("E", message, client.name)))
         when = _when(client) if rng.random() < 0.7 else {}
         yield from client.call(ReleaseJob(job, token, rng.choice((None, 4)), error=error, **when))
         if one.max_failures in {1, 2} and rng.random() < 0.7:
