@@ -26,7 +26,7 @@ COUNT_MAX = 2**62
 URGENT, ORDINARY = commands.encode(DeleteJob(1)), commands.encode(PutJob("t", b""))
 
 # One maximal command, and sizes at which a queue reaches its limits of bytes and of work together.
-SIZES = (COMMAND_BYTES_MAX, *(1 << power for power in range(10, 19)), 3_150, BYTES_LARGE - 512)
+SIZES = (COMMAND_BYTES_MAX, *(1 << power for power in range(6, 18, 2)), 3_150, BYTES_LARGE - 512)
 
 
 def largest_entry(term: LeaderTerm, start: bytes, work: int) -> bytes:
