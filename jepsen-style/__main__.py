@@ -147,12 +147,12 @@ async def _soak(options: argparse.Namespace, tools: Tools) -> int:
     """
     until_s = time.monotonic() + options.soak * 3_600
     summary = options.out / "soak.txt"
-    names = _workloads(options.workload)
+    names, faults = _workloads(options.workload), options.nemesis.split(",")
     seed, failed, outages_ms = options.seed, 0, list[float]()
     while time.monotonic() < until_s:
         plan = Plan(
             workload=names[seed % len(names)],
-            nemesis=options.nemesis,
+            nemesis=faults[seed // len(names) % len(faults)],
             seed=seed,
             minutes=options.minutes or SOAK_MINUTES,
             out=options.out,
@@ -160,7 +160,7 @@ async def _soak(options: argparse.Namespace, tools: Tools) -> int:
             nodes=5 if seed % 5 == 4 else 3,
             slots=options.slots,
         )
-        outcome = await runner.run(plan, tools, echo=_echo)
+        outcome = await runner.run(plan, tools, echo=_echo, makers=_makers(plan.system))
         outages_ms += outcome.outages_ms
         line = (
             f"{_word(outcome)} {plan.name}: {outcome.operations} operations, "

@@ -7,8 +7,11 @@ from __future__ import annotations
 import importlib.util
 import subprocess
 import sys
+from collections.abc import Container
 from pathlib import Path
 from types import ModuleType
+from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -141,4 +144,29 @@ def test_the_faults_that_did_not_occur_can_be_run_as_printed(
     assert capsys.readouterr().out.splitlines() == [
         "  faults that did not occur: kill-leader",
         "  faults that did not occur, and need WORKLOAD=fenced,unfenced: restore,survivor",
+    ]
+
+
+async def test_a_soak_takes_the_nemeses_of_a_list_in_turn(
+    line: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    arguments = "--soak 1 --workload locks,libraries --nemesis network,processes --seed 0 --out"
+    monkeypatch.setattr(sys, "argv", ["jepsen-style", *arguments.split(), str(tmp_path)])
+    started = []
+
+    async def run(plan: Any, *_: object, makers: Container[str], **__: object) -> object:
+        assert plan.workload in makers
+        started.append(f"{plan.workload} {plan.nemesis}")
+        if len(started) == 4:
+            raise InterruptedError
+        return mock.Mock(outages_ms=[], folder=tmp_path / "run")
+
+    monkeypatch.setattr(line.runner, "run", run)
+    with pytest.raises(InterruptedError):
+        await line._soak(line._options(), None)
+    assert started == [
+        "locks network",
+        "libraries network",
+        "locks processes",
+        "libraries processes",
     ]
