@@ -23,7 +23,7 @@ from coterie.wire import cbor
 from coterie.wire.cbor import WireError
 
 COMMAND_BYTES_MAX = 1024 * 1024 + 64 * 1024
-"""Limit of a KeepAliveMany command; all others are much smaller."""
+"""The limit of one command, such as a put of many jobs. tests/node/test_entry_size.py checks that each entry then fits into an append."""
 
 _DEPTH_MAX = 8
 
