@@ -132,6 +132,15 @@ async def _sample(drill: Drill, fleet: Fleet) -> None:
         await asyncio.sleep(5)
 
 
+async def _save_metrics(drill: Drill, file: Path) -> None:
+    """Save the metrics of n3. If its memory grows, they show whether a part of the state does."""
+    async with (
+        drill.site.http(timeout_s=60) as http,
+        http.get(f"{drill.site.urls['n3']}/metrics") as response,
+    ):
+        await asyncio.to_thread(file.write_text, await response.text())
+
+
 def _check_growth(drill: Drill, edges: Sequence[float]) -> None:
     """Report the median of each resource in each round. The edges are the times before, between and after the rounds."""
     latencies = [(at, 1_000 * seconds) for at, seconds in drill.app.latencies]
@@ -172,6 +181,7 @@ async def long_run(drill: Drill) -> None:
                 await drill.site.until_healthy()
                 await drill.until_minute(drill.minutes / rounds * (number + step / len(_INCIDENTS)))
             edges.append(drill.app.now())
+            await _save_metrics(drill, drill.bed.root / f"n3-after-round-{number + 1}.txt")
         sampling.cancel()
     drill.require_no_failed_calls()
     _check_growth(drill, edges)

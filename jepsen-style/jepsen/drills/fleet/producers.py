@@ -55,12 +55,13 @@ class Producer(ABC):
     async def run(self, *, until_s: float) -> None:
         """Put jobs until this time of the drill. After a slow put, catch up."""
         choices, began = random.Random(self.name), self._app.now()
+        mix = [one for one, count in _MIX.items() for _ in range(count)]
+        choices.shuffle(mix)
         async with asyncio.TaskGroup() as cancels:
-            for number in itertools.count():
+            for number, (kind, seconds) in enumerate(itertools.cycle(mix)):
                 await asyncio.sleep(began + number / _JOBS_PER_S - self._app.now())
                 if self._app.now() >= until_s:
                     return
-                kind, seconds = choices.choices([*_MIX], [*_MIX.values()])[0]
                 job = Job(label=f"{self.name}-{number}", kind=kind, seconds=seconds)
                 # A job that has failed for good would block its group.
                 if kind != "broken" and choices.random() < 0.5:
