@@ -8,12 +8,16 @@ with one simulated error between the cluster and its clients.
 from __future__ import annotations
 
 import asyncio
+import itertools
+import operator
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
+from unittest import mock
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 import pytest_asyncio
@@ -24,6 +28,7 @@ from jepsen.history import Line, Type, operations
 from jepsen.verdicts import Verdict
 from jepsen.workloads import WORKLOADS, Arena, Workload, make
 from jepsen.workloads.fenced import Fenced, Store, Unfenced
+from jepsen.workloads.jobs import list_jobs
 from jepsen.workloads.watch import Watch
 from tests.jepsen.calm import arena_at, calm_cluster
 
@@ -410,3 +415,27 @@ async def lies(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Line]
 async def test_its_checkers_see_a_lie(lies: dict[str, list[Line]], name: str) -> None:
     """The check of this error fails, with a counterexample."""
     assert is_lie_found(name, lies[name]), verdicts_of(name, lies[name])
+
+
+@pytest.mark.parametrize(
+    "states",
+    [
+        ("reserved", "ready"),
+        ("reserved", "failed"),
+        ("reserved", "retrying", "ready"),
+        ("delayed", "ready"),
+    ],
+)
+async def test_the_last_list_has_a_job_that_a_timer_moves_meanwhile(
+    states: tuple[str, ...],
+) -> None:
+    """Each state is listed with its own request. Otherwise, the checker would report the job as lost."""
+    client = mock.AsyncMock()
+    await list_jobs(client, "mail")
+    listed = [
+        parse_qs(urlsplit(ask.path).query)["state"][0] for ask in client.pages.call_args.args[2]
+    ]
+    for seen in itertools.combinations_with_replacement(states, len(listed)):
+        assert any(map(operator.eq, listed, seen)), (
+            f"the job was {seen} during the lists of {listed}"
+        )

@@ -25,7 +25,9 @@ from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 
 TTRS_MS: Final = (1_000, 1_500, 3_000)
 SESSION_TTL_MS: Final = 1_500
-STATES: Final = ("ready", "delayed", "reserved", "retrying", "failed")
+STATES: Final = ("reserved", "retrying", "delayed", "failed", "ready")
+"""A timer can move a job between the lists of two states. It only moves it to a later state of these, so the job is not missed."""
+
 DRAIN_TURNS_MAX: Final = 400
 KEPT: Final = 30
 """Number of recent jobs from which clients select one to cancel or read."""
