@@ -31,10 +31,17 @@ _ROUNDS_TO_COMPARE: Final = 3
 """The first round fills the caches, and two later ones can then be compared. A shorter run has no check of growth."""
 
 _GROWTH_MAX: Final = 1.1
-_NOISE: Final = {"memory": 0, "disk": 64, "descriptors": 10, "latency": 2, "processes": 10}
+_NOISE: Final = {
+    "memory": 0,
+    "total memory": 32,
+    "disk": 64,
+    "descriptors": 10,
+    "latency": 2,
+    "processes": 10,
+}
 """The resources that must not grow, and further growth that is not a leak, in MiB, descriptors, ms and processes.
 
-The log grows and shrinks by 64 MiB. The subprocesses that jobs leak last until their child process is replaced.
+The log grows and shrinks by 64 MiB. The memory and the subprocesses that jobs leak last until their child process is replaced.
 """
 
 _MEMORY_RATIO_MAX: Final = 1.5

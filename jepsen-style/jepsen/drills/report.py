@@ -27,7 +27,7 @@ _RESOURCES: Final = {
     "memory": "main process, MiB",
     "descriptors": "its descriptors",
     "processes": "processes",
-    "total memory": "all processes, MiB",
+    "total memory": "their sum, MiB",
 }
 
 
@@ -142,8 +142,11 @@ def chart(record: Record) -> str:
 
 
 def usage_chart(record: Record) -> str:
-    """Return an SVG with a row for each program, and a plot of each of its resources. Each plot begins at zero."""
-    width, height, left = 160, 44, 112
+    """Return an SVG with a row for each program, and a plot of each of its resources. Each plot begins at zero.
+
+    A node forks to write a snapshot. The sum then counts the pages twice that both processes share.
+    """
+    width, height, left = 156, 44, 132
     bottom = _TOP + height * len(record.usage)
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" viewBox="0 0 {_WIDTH} {bottom + 8}" font-family="sans-serif" font-size="11" fill="#1f2933">',
