@@ -4,6 +4,16 @@ from __future__ import annotations
 
 import pytest
 
+from coterie.api.schema.base import Command
+from coterie.api.tasks import (
+    FinishTasks,
+    NewTask,
+    PutTasks,
+    RemovePool,
+    TasksFinished,
+    Work,
+    Worked,
+)
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.primitives.schedules.due_times import DueTimes
 from coterie.machine.primitives.schedules.records import DueTime
@@ -13,7 +23,10 @@ from coterie.machine.primitives.tasks.pools import Task, TaskPool
 from coterie.machine.primitives.tasks.states import States
 from coterie.machine.primitives.tasks.tasks import Tasks
 from coterie.node import schedules
+from jepsen.simulation.report import Job, run_job
+from jepsen.simulation.workloads.tasks import TaskChecker
 from tests.simulation.planted import Plant, assert_detected
+from tests.simulation.test_timeline import Bench
 
 pytestmark = pytest.mark.usefixtures("quiet")
 
@@ -143,3 +156,27 @@ def test_a_planted_bug_in_schedules_is_detected(
 ) -> None:
     plant(monkeypatch)
     assert_detected("schedules", {law})
+
+
+@pytest.mark.parametrize("removal", [RemovePool("p"), PutTasks("p", (NewTask("a"),), replace=True)])
+def test_a_worker_may_finish_its_task_while_a_large_pool_is_removed(removal: Command) -> None:
+    """The removal takes several entries, in the order of the ids, and a finish does not wait for it."""
+    bench = Bench(TaskChecker)
+    session = bench.open()
+    bench.do(PutTasks("p", (NewTask("z"),)))
+    worked = bench.outcome(bench.do(Work(session, "p")))
+    assert isinstance(worked, Worked)
+    for first in range(0, 3_000, 500):
+        bench.do(PutTasks("p", tuple(NewTask(f"m{first + number}") for number in range(500))))
+    finish = bench.ask(FinishTasks(session, "p", (("z", worked.tasks[0].token),)))
+    bench.commit(bench.ask(removal), finish)
+    while bench.timeline.machine.core.pending:
+        bench.commit()
+    assert bench.outcome(finish[0]) == TasksFinished("p", ("z",), ())
+    assert not bench.violations
+
+
+def test_an_exception_in_a_checker_names_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(TaskChecker, "applied", lambda *_: {}["task"])
+    with pytest.raises(KeyError, match="--seeds 7 "):
+        run_job(Job(7, seconds=1, workload="tasks"))

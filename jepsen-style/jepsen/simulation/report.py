@@ -100,7 +100,15 @@ class Job:
 
 
 def run_job(job: Job, trace: Trace | None = None) -> Result:
-    """Run a seed in this process."""
+    """Run a seed in this process. An exception, as from a bug in a checker, names the seed."""
+    try:
+        return _run_job(job, trace)
+    except Exception as error:
+        error.add_note(f"to repeat it: {job.replay()}")
+        raise
+
+
+def _run_job(job: Job, trace: Trace | None) -> Result:
     plan = make_plan(
         job.seed, profile=job.profile, nodes=job.nodes, seconds=job.seconds, workload=job.workload
     )

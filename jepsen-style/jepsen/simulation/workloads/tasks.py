@@ -171,16 +171,20 @@ class TaskChecker(Checker):
                 del page.held[token]
         elif isinstance(outcome, TasksFinished) and isinstance(command, FinishTasks):
             self._handed_in(entry, command, outcome.finished)
-            self._finished(outcome)
+            self._finished(entry, outcome)
         elif isinstance(outcome, TasksReleased) and isinstance(command, ReleaseTasks):
             self._handed_in(entry, command, outcome.released)
             self.count("released", len(outcome.released))
 
-    def _finished(self, outcome: TasksFinished) -> None:
+    def _finished(self, entry: Entry, outcome: TasksFinished) -> None:
         """Remove a finished task, unless it has new data or is permanent."""
+        page = self._pools.get(outcome.pool, PoolPage())
         for id in outcome.finished:
-            page = self._pools[outcome.pool]
-            if id in page.renewed:
+            if id not in page.tasks:
+                # A removal in steps has not reached this task yet, and a finish does not wait for it.
+                if outcome.pool not in self._removing:
+                    self.complain("tasks", f"{outcome} at {entry.index}: no task {id}")
+            elif id in page.renewed:
                 page.renewed.remove(id)
             elif outcome.pool != READERS:
                 del page.tasks[id]
