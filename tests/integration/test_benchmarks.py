@@ -46,7 +46,13 @@ def cell(value: float) -> Cell:
 
 def result(text: str, ratios: list[results.Ratio]) -> results.Result:
     """Return a result of two rounds."""
-    machine = {"date": "today", "commit": "abc", "processors": 2, "processor": "Z80"}
+    machine = {
+        "date": "today",
+        "commit": "abc",
+        "processors": 2,
+        "processor": "Z80",
+        "python": "3.11",
+    }
     return results.Result(
         machine=machine, variations=[], rounds=2, seconds=1, text=text, ratios=ratios, values=[]
     )
