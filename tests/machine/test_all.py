@@ -265,7 +265,9 @@ class Invariants:
         assert counts.fifos == number("fifos")
         assert counts.fifo_tickets == number("fifo tickets")
         assert counts.rooms == number("rooms")
-        assert counts.jobs == number("jobs")
+        # A row of packed jobs begins with their ids, of 8 bytes each.
+        packed = sum(len(row[0]) // 8 for row in records.get("packed jobs", []))
+        assert counts.jobs == number("jobs") + packed
         assert counts.jobs_reserved == number("reservations")
         assert counts.pools == number("pools")
         assert counts.tasks == number("tasks")
