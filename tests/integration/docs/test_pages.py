@@ -54,14 +54,14 @@ def run_pages() -> list[str]:
 
 @pytest.mark.parametrize("page", run_pages())
 async def test_the_examples_of_a_page_work(
-    page: str, cluster: Cluster, forker: Forker, tmp_path: Path
+    page: str, cluster: Cluster, forker: Forker, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """In order. The output must match the page."""
     await cluster.repair()
     await clear(cluster)
     place = place_of(cluster)
-    folder = tmp_path / re.sub(r"\W", "-", page)
-    folder.mkdir()
+    # A tutorial creates a Unix socket here, whose whole path can have only 107 bytes.
+    folder = tmp_path_factory.mktemp("page")
     variables = {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
     async with Shell(forker.pipes, folder, variables) as shell:
         await run_page(page, text_of(page), shell, place, folder)
