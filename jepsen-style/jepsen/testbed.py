@@ -333,6 +333,7 @@ class Testbed(LocalCluster):
         running = [name for name in names if name in self.running]
         for name in running:
             self.excuse(name, KILLED)
+            self._stopping.add(name)
             if children:
                 processes.signal_group(self.pid_of(name), signal.SIGKILL)
         if running:

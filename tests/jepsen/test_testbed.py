@@ -6,8 +6,9 @@ import asyncio
 import contextlib
 import random
 import signal
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import Any
 
 import aiohttp
 import pytest
@@ -130,14 +131,19 @@ async def test_the_testbed_tracks_stopped_nodes_and_cut_links(bed: Testbed) -> N
 
 
 @on_the_bed
-async def test_a_node_that_is_stopping_is_started_again(bed: Testbed) -> None:
+@pytest.mark.parametrize("stop", [Testbed.terminate, Testbed.kill9])
+async def test_a_node_that_is_stopping_is_started_again(
+    bed: Testbed, stop: Callable[..., Any]
+) -> None:
     """A fault that restarts nodes may be cancelled while it waits for the end of one."""
     await bed.heal()
     await bed.until_served()
-    stopping = asyncio.create_task(bed.terminate("n1"))
+    old = bed.pid_of("n1")
+    stopping = asyncio.create_task(stop(bed, "n1"))
     await asyncio.sleep(0)
     stopping.cancel()
     await bed.start()
+    assert bed.pid_of("n1") != old
     await bed.until_served()
 
 
