@@ -110,13 +110,13 @@ class Ledger:
         return any(run.is_done for run in self.runs.get(label, ()))
 
     def unfinished(self) -> list[str]:
-        """Return the committed jobs that should be done, but are not."""
+        """Return the committed jobs that are not done or cancelled. A job that always fails must at least have run."""
         return [
             job.label
             for job in self.jobs
             if job.put == "committed"
-            and job.kind not in {"broken", "cancelled"}
-            and not self.is_done(job.label)
+            and not job.is_cancelled
+            and not (job.label in self.runs if job.kind == "broken" else self.is_done(job.label))
         ]
 
     def violations(self) -> Iterator[str]:
