@@ -25,6 +25,7 @@ from jepsen.drills.fleet.producers import ClientProducer, Producer, WebProducer
 from jepsen.drills.fleet.workers import Worker, marked_processes
 from jepsen.ports import claimed_ports
 from jepsen.tools import go_programs, node_programs
+from jepsen.toxiproxy import Link
 
 MACHINES: Final = ("steady", "deployed", "web")
 """Each has its own link to every node."""
@@ -74,9 +75,12 @@ class Fleet:
 
     # The start.
 
-    def _environ(self, machine: str) -> dict[str, str]:
+    def _links(self, machine: str) -> list[Link]:
         bed = self._drill.bed
-        links = (bed.network.clients[MACHINES.index(machine), node] for node in bed.names)
+        return [bed.network.clients[MACHINES.index(machine), node] for node in bed.names]
+
+    def _environ(self, machine: str) -> dict[str, str]:
+        bed, links = self._drill.bed, self._links(machine)
         return self._drill.site.environ("shop") | {
             "COTERIE_ENDPOINTS": ",".join(f"https://{Address(*link.address)}" for link in links),
             "DJANGO_SETTINGS_MODULE": "jepsen.drills.django_shop.fleet_settings",
@@ -184,14 +188,12 @@ class Fleet:
         network = self._drill.bed.network
 
         async def cut(machine: str, how: Callable[..., Awaitable[None]], seconds: float) -> None:
-            links = [
-                network.clients[MACHINES.index(machine), node] for node in self._drill.bed.names
-            ]
+            links = self._links(machine)
             await how(*links)
             await asyncio.sleep(seconds)
             await network.repair(*links)
 
-        # After 80 s, the reservations of the machine have ended. The numbers of machines and of faults have no common factor.
+        # A cut of 80 s ends the reservations of its machine. In twelve turns, each of the three machines gets each of the four faults.
         ways = (network.silence, 80), (network.cut, 5), (network.cut, 80), (network.silence, 20)
         faults = [partial(cut, MACHINES[turn % 3], *ways[turn % 4]) for turn in range(12)]
         await self._repeat(faults, pause_s=45, minutes=minutes)
@@ -252,7 +254,8 @@ class Fleet:
         await asyncio.gather(*(worker.stop() for worker in workers))
 
         def left() -> list[str]:
-            return [worker.name for worker in workers if worker.mark in marked_processes()]
+            marked = marked_processes()
+            return [worker.name for worker in workers if worker.mark in marked]
 
         await drill.until(lambda: not left(), within_s=30)
         drill.require("safe", not left(), f"processes are left of {left()}")
