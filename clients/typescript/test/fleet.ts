@@ -10,12 +10,13 @@ import { Client, type Job } from "@coterie/client";
 const STEP_MS = 200;
 
 const ledger = openSync(process.env.FLEET_LEDGER!, "a");
+const writer = `${process.env.FLEET_WORKER} ${process.pid}`;
 const leaked: unknown[] = [];
 
 async function work(job: Job<{ label: string; kind: string; seconds: number }>) {
   const { label, kind, seconds } = job.body;
   const note = (event: string) =>
-    writeSync(ledger, `${Date.now() / 1000} ${process.pid} ${event} ${label} ${job.attempt}\n`);
+    writeSync(ledger, `${Date.now() / 1000} ${writer} ${event} ${label} ${job.attempt}\n`);
   note("begin");
   for (let step = 0; step < Math.round((1000 * seconds) / STEP_MS); step++) {
     await sleep(STEP_MS);
@@ -29,7 +30,7 @@ async function work(job: Job<{ label: string; kind: string; seconds: number }>) 
   if (kind === "crash" && isFirst) process.exit(77);
   while (kind === "hang" && isFirst) {
     await sleep(STEP_MS);
-    note("step");
+    note(job.signal.aborted ? "ignore" : "step");
   }
   if (kind === "leak") leaked.push(Buffer.alloc(4 << 20, "x"), openSync(devNull, "r"));
   note("done");

@@ -32,16 +32,18 @@ _ROUNDS_TO_COMPARE: Final = 3
 
 _GROWTH_MAX: Final = 1.1
 _NOISE: Final = {
-    "memory": 0,
+    "memory": 4,
     "total memory": 32,
     "disk": 64,
     "descriptors": 10,
+    "total descriptors": 50,
     "latency": 2,
     "processes": 10,
 }
 """The resources that must not grow, and further growth that is not a leak, in MiB, descriptors, ms and processes.
 
-The log grows and shrinks by 64 MiB. The memory and the subprocesses that jobs leak last until their child process is replaced.
+The Go worker is so small that a tenth is about one MiB. The log grows and shrinks by 64 MiB.
+The memory, the files and the subprocesses that jobs leak last until their child process is replaced.
 """
 
 _MEMORY_RATIO_MAX: Final = 1.5
@@ -104,8 +106,9 @@ _INCIDENTS: Final = (
 
 
 def _use_of(main: int, all_processes: Sequence[int]) -> dict[str, int]:
-    total = sum(holdings_of(pid)["memory"] for pid in all_processes)
-    return {**holdings_of(main), "processes": len(all_processes), "total memory": total}
+    use, all_uses = holdings_of(main), [*map(holdings_of, all_processes)]
+    totals = {f"total {resource}": sum(one[resource] for one in all_uses) for resource in use}
+    return {**use, **totals, "processes": len(all_processes)}
 
 
 def _process_group(leader: int) -> list[int]:

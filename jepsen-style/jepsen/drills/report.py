@@ -25,9 +25,9 @@ _BINS_MAX: Final = 120
 _RATE_SHOWN_MAX: Final = 2
 _RESOURCES: Final = {
     "memory": "main process, MiB",
-    "descriptors": "its descriptors",
     "processes": "processes",
-    "total memory": "their sum, MiB",
+    "total memory": "their memory, MiB",
+    "total descriptors": "their descriptors",
 }
 
 

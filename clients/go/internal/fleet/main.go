@@ -35,7 +35,7 @@ func work(ctx context.Context, job *coterie.Job) error {
 	}
 	note := func(event string) {
 		now := float64(time.Now().UnixMilli()) / 1000
-		if _, err := fmt.Fprintf(ledger, "%.3f %d %s %s %d\n", now, os.Getpid(), event, body.Label, job.Attempt); err != nil {
+		if _, err := fmt.Fprintf(ledger, "%.3f %s %d %s %s %d\n", now, os.Getenv("FLEET_WORKER"), os.Getpid(), event, body.Label, job.Attempt); err != nil {
 			log.Fatal(err)
 		}
 	}
@@ -55,9 +55,13 @@ func work(ctx context.Context, job *coterie.Job) error {
 	case body.Kind == "crash" && isFirst:
 		os.Exit(77)
 	case body.Kind == "hang" && isFirst:
-		for {
-			time.Sleep(step)
+		for ctx.Err() == nil {
 			note("step")
+			time.Sleep(step)
+		}
+		for {
+			note("ignore")
+			time.Sleep(step)
 		}
 	case body.Kind == "leak":
 		file, err := os.Open(os.DevNull)

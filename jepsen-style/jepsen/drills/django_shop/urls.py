@@ -3,7 +3,7 @@
 import json
 
 from django.db import transaction
-from django.http import HttpRequest, HttpResponse
+from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.urls import path
 
 from jepsen.drills.django_shop.models import Order
@@ -29,9 +29,9 @@ def enqueue(request: HttpRequest) -> HttpResponse:
 
 
 def cancel(request: HttpRequest) -> HttpResponse:
-    """Cancel such a job."""
-    work.get_backend().cancel(json.loads(request.body)["id"], running=True)
-    return HttpResponse()
+    """Cancel such a job, and return whether it was waiting."""
+    was_waiting = work.get_backend().cancel(json.loads(request.body)["id"], running=True)
+    return JsonResponse(was_waiting, safe=False)
 
 
 urlpatterns = [

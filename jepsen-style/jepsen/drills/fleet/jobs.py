@@ -30,9 +30,10 @@ _leaked: list[object] = []
 
 
 def note(event: str, label: str, attempt: int) -> None:
-    """Append a line to the ledger, whose path is in the variable `FLEET_LEDGER`."""
+    """Append a line to the ledger. The variables `FLEET_LEDGER` and `FLEET_WORKER` have its path, and the name of the worker."""
+    process = f"{os.environ['FLEET_WORKER']} {os.getpid()}"
     with open(os.environ["FLEET_LEDGER"], "a", encoding="utf-8") as ledger:  # noqa: PTH123
-        ledger.write(f"{time.time():.3f} {os.getpid()} {event} {label} {attempt}\n")
+        ledger.write(f"{time.time():.3f} {process} {event} {label} {attempt}\n")
 
 
 def work(label: str, kind: str, seconds: float, attempt: int) -> None:
@@ -47,7 +48,7 @@ def work(label: str, kind: str, seconds: float, attempt: int) -> None:
         os.kill(os.getpid(), signal.SIGKILL)
     if kind == "hang" and attempt == 1:
         # Python cannot interrupt this call, and the shell keeps writing until the guard kills it.
-        line = f"$(date +%s) {os.getpid()} step {label} {attempt}"
+        line = f"$(date +%s) $FLEET_WORKER {os.getpid()} step {label} {attempt}"
         os.system(f'trap "" TERM; while sleep 0.5; do echo {line} >> "$FLEET_LEDGER"; done')
     if kind == "leak":
         file = os.open(os.devnull, os.O_RDONLY)

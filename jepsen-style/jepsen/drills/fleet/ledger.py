@@ -1,12 +1,21 @@
 """The ledger: what the producers have put and the workers have done, recorded outside of Coterie.
 
-All workers append to one file, so the order of its lines is the true order, and no clock is needed. A line is
-`TIME PID EVENT LABEL ATTEMPT`. The events are `begin`, `step` and `done`, and `frozen` for a process that has been stopped with SIGSTOP.
-The time only helps you to find an event in the logs.
+All workers and the drill append to one file, so the order of its lines is the true order. A line is
+`TIME WORKER PID EVENT LABEL ATTEMPT`, with the time in seconds since 1970.
+
+| event | meaning |
+|---|---|
+| `begin`, `step`, `done` | the progress of a run |
+| `ignore` | a step of a run that knows of its interruption, and continues on purpose |
+| `fault`, `repaired` | the drill cuts off, freezes or ends a worker, or the worker ends by itself |
+| `thawed` | a process continues after SIGSTOP |
+| `cancelled` | the cluster has acknowledged the cancel of a job |
 """
 
 from __future__ import annotations
 
+import contextlib
+import math
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
@@ -18,6 +27,11 @@ from typing import Final, Literal
 _LINES_AFTER_FREEZE_MAX: Final = 5
 """A process that was frozen for longer than the TTR must stop its runs at once. This allows a second."""
 
+_TTR_S: Final = 60
+
+_CANCEL_S_MAX: Final = 30
+"""A worker usually sees a cancel within 5 s. In a flood or a failover, its touches take longer."""
+
 _FAILS_ON_PURPOSE: Final = frozenset({"broken", "flaky", "crash", "hang"})
 
 
@@ -28,7 +42,6 @@ class Job:
     Attributes:
         group: unique among all tubes.
         put: `refused` is a definite error or a rollback. With `unknown`, the job may run at any time, or never.
-        is_cancelled: the cluster has acknowledged a cancel.
     """
 
     label: str
@@ -36,36 +49,46 @@ class Job:
     seconds: float = 0
     group: str | None = None
     put: Literal["committed", "refused", "unknown"] = "unknown"
-    is_cancelled: bool = False
 
 
-@dataclass
+@dataclass(kw_only=True)
 class Run:
     """One attempt of a job.
 
     Attributes:
         first, last: the numbers of its first and its last line.
-        lines_after_freeze: None unless its process was frozen after it had begun.
+        first_at, last_at: their times.
+        frozen_after: the number of its last line before its process was frozen.
+        ignores_interruption: only a job in Go or TypeScript can do that. In Python, its process is killed.
     """
 
     label: str
+    attempt: int
+    worker: str
     first: int
     last: int
+    first_at: float
+    last_at: float
     is_done: bool = False
-    lines_after_freeze: int | None = None
+    frozen_after: float = math.inf
+    lines_after_freeze: int = 0
+    ignores_interruption: bool = False
 
-    @property
-    def was_frozen(self) -> bool:
-        """Whether it was paused, and has stopped right afterwards."""
-        return 0 < (self.lines_after_freeze or 0) <= _LINES_AFTER_FREEZE_MAX
+
+@dataclass
+class Fault:
+    """The time in which a worker was cut off, frozen or ending."""
+
+    begin: float
+    end: float = math.inf
 
 
 class Ledger:
-    """The jobs of the producers, and the runs in the file.
+    """The jobs of the producers, and the events in the file, as of the last `read`.
 
     Attributes:
         jobs: in the order of their puts. A producer puts its next job only after the response to the last one.
-        runs: by label, as of the last `read`. The runs of a schedule have the label `NAME@DUE_TIME`.
+        runs: by label. The runs of a schedule have the label `NAME@DUE_TIME`.
     """
 
     def __init__(self, file: Path) -> None:
@@ -73,13 +96,28 @@ class Ledger:
         self.jobs: list[Job] = []
         self.runs: defaultdict[str, list[Run]] = defaultdict(list)
         self._by_process: defaultdict[str, dict[tuple[str, str], Run]] = defaultdict(dict)
-        self._offset = self._lines = 0
+        self._faults: defaultdict[str, dict[str, Fault]] = defaultdict(dict)
+        self._cancelled_at: dict[str, float] = {}
+        self._offset = self._lines = self._fault_count = 0
         file.touch()
 
-    def note_freeze(self, pid: int) -> None:
-        """Record that a process is frozen. Call this just before it continues."""
+    # Writing and reading.
+
+    def note(self, event: str, *, worker: str = "-", pid: int = 0, label: str = "-") -> None:
+        """Append an event of the drill."""
         with self.file.open("a", encoding="utf-8") as file:
-            file.write(f"{time.time():.3f} {pid} frozen - 0\n")
+            file.write(f"{time.time():.3f} {worker} {pid} {event} {label} 0\n")
+
+    @contextlib.contextmanager
+    def fault(self, worker: str, cause: str) -> Iterator[None]:
+        """Record a fault of a worker that lasts for the block. The cause is one word."""
+        self._fault_count += 1
+        label = f"{cause}-{self._fault_count}"
+        self.note("fault", worker=worker, label=label)
+        try:
+            yield
+        finally:
+            self.note("repaired", worker=worker, label=label)
 
     def read(self) -> None:
         """Read the new lines of the file."""
@@ -89,21 +127,39 @@ class Ledger:
         self._offset += len(complete[0]) + len(complete[1])
         for line in complete[0].decode().splitlines():
             self._lines += 1
-            self._add(*line.split()[1:])
+            self._add(line)
 
-    def _add(self, pid: str, event: str, label: str, attempt: str) -> None:
-        runs = self._by_process[pid]
-        if event == "frozen":
-            for run in runs.values():
-                run.lines_after_freeze = run.lines_after_freeze or 0
-            return
-        if event == "begin":
-            runs[label, attempt] = Run(label, self._lines, self._lines)
-            self.runs[label].append(runs[label, attempt])
-        run = runs[label, attempt]
-        run.last, run.is_done = self._lines, event == "done"
-        if run.lines_after_freeze is not None:
-            run.lines_after_freeze += 1
+    def _add(self, line: str) -> None:
+        at_text, worker, pid, event, label, attempt = line.split()
+        at, runs, number = float(at_text), self._by_process[pid], self._lines
+        match event:
+            case "fault":
+                self._faults[worker][label] = Fault(at)
+            case "repaired":
+                self._faults[worker][label].end = at
+            case "cancelled":
+                self._cancelled_at[label] = at
+            case "thawed":
+                for run in runs.values():
+                    run.frozen_after = min(run.frozen_after, run.last)
+            case "begin":
+                runs[label, attempt] = Run(
+                    label=label,
+                    attempt=int(attempt),
+                    worker=worker,
+                    first=number,
+                    last=number,
+                    first_at=at,
+                    last_at=at,
+                )
+                self.runs[label].append(runs[label, attempt])
+            case _:
+                run = runs[label, attempt]
+                run.last, run.last_at, run.is_done = number, at, event == "done"
+                run.lines_after_freeze += number > run.frozen_after
+                run.ignores_interruption |= event == "ignore"
+
+    # The results.
 
     def is_done(self, label: str) -> bool:
         """Return whether a run of a job has completed its work."""
@@ -115,9 +171,19 @@ class Ledger:
             job.label
             for job in self.jobs
             if job.put == "committed"
-            and not job.is_cancelled
+            and job.label not in self._cancelled_at
             and not (job.label in self.runs if job.kind == "broken" else self.is_done(job.label))
         ]
+
+    def completions_of(self, worker: str) -> list[float]:
+        """Return the times at which a worker has completed a job."""
+        runs = self._runs_of(self.runs)
+        return sorted(run.last_at for run in runs if run.is_done and run.worker == worker)
+
+    def due_times_of(self, schedule: str) -> list[float]:
+        """Return the due times of the completed runs of a schedule."""
+        parts = (label.partition("@") for label in self.runs if self.is_done(label))
+        return sorted(float(due) for name, _, due in parts if name == schedule)
 
     def violations(self) -> Iterator[str]:
         """Yield each broken guarantee. Call this when the workers have had the time to finish."""
@@ -125,8 +191,15 @@ class Ledger:
         for job in self.jobs:
             if job.put == "refused" and job.label in self.runs:
                 yield f"{job.label} ran after a refusal or a rollback"
-            if job.is_cancelled and self.is_done(job.label):
-                yield f"{job.label} ran to its end after a cancel"
+        for label, at in self._cancelled_at.items():
+            for run in self.runs.get(label, ()):
+                if self._has_outlasted_cancel(run, at):
+                    yield f"{label} still ran {run.last_at - at:.0f} s after a cancel"
+        for label, runs in self.runs.items():
+            # Django counts only failed attempts, and its outbox may repeat a put.
+            attempts = [run.attempt for run in runs if not run.worker.startswith("django")]
+            if len(set(attempts)) < len(attempts):
+                yield f"{label} was put or delivered twice: its attempts are {attempts}"
         for group, labels in self._groups().items():
             positions, newest = {label: number for number, label in enumerate(labels)}, 0
             for run in self._runs_of(labels):
@@ -134,7 +207,7 @@ class Ledger:
                     yield f"in {group}, {run.label} began after {labels[newest]}, in line {run.first}"
                 newest = max(newest, positions[run.label])
         for earlier, later in self._overlaps():
-            if not earlier.was_frozen:
+            if self._cause_of_overlap(earlier, later) == "unexplained":
                 yield f"{later.label} began in line {later.first}, while {earlier.label} ran until line {earlier.last}"
 
     def figures(self) -> Iterator[str]:
@@ -146,15 +219,45 @@ class Ledger:
             for kind, count in Counter(job.kind for job in committed).most_common()
         )
         yield f"jobs: {puts['committed']:,} committed ({kinds}), {puts['refused']:,} refused or rolled back, {puts['unknown']:,} unknown"
-        yield f"cancels: {sum(job.is_cancelled for job in self.jobs):,} acknowledged"
-        healthy = [
-            self.runs.get(job.label, []) for job in committed if job.kind not in _FAILS_ON_PURPOSE
-        ]
-        again = sum(len(runs) > 1 for runs in healthy)
+        yield f"cancels: {len(self._cancelled_at):,} acknowledged"
+        failing = {job.label for job in self.jobs if job.kind in _FAILS_ON_PURPOSE}
+        again = [runs for label, runs in self.runs.items() if runs[1:] and label not in failing]
         twice = sum(sum(run.is_done for run in runs) > 1 for runs in self.runs.values())
-        yield f"repeats: {again:,} jobs without a fault of their own ran again; {twice:,} jobs completed their work twice"
-        frozen = Counter(earlier.was_frozen for earlier, _ in self._overlaps())
-        yield f"overlaps: {frozen[True]:,} runs in a frozen process, {frozen[False]:,} others"
+        yield f"repeats: {len(again):,} jobs without a fault of their own ran again; {twice:,} jobs completed their work twice"
+        unexplained = [
+            one.label
+            for runs in again
+            for one, after in pairwise(runs)
+            if not self._faults_between(one.worker, one.first_at, after.first_at)
+        ]
+        yield f"repeats without a fault of their worker: {', '.join(unexplained) or 'none'}"
+        causes = Counter(self._cause_of_overlap(*pair) for pair in self._overlaps())
+        yield f"overlaps: {causes['frozen']:,} runs in a frozen process, {causes['ignored']:,} that ignored the loss of their job, {causes['unexplained']:,} others"
+
+    def _faults_between(self, worker: str, begin: float, end: float) -> list[Fault]:
+        faults = self._faults[worker].values()
+        return [fault for fault in faults if fault.begin <= end and fault.end >= begin]
+
+    def _has_outlasted_cancel(self, run: Run, cancelled_at: float) -> bool:
+        # A worker that is cut off or frozen cannot see the cancel of a job that it already has.
+        seen_at = cancelled_at
+        if run.first_at < cancelled_at + _CANCEL_S_MAX:
+            faults = self._faults_between(run.worker, cancelled_at, cancelled_at + _CANCEL_S_MAX)
+            seen_at = max((fault.end for fault in faults), default=cancelled_at)
+        return run.last_at > seen_at + _CANCEL_S_MAX
+
+    def _cause_of_overlap(
+        self, earlier: Run, later: Run
+    ) -> Literal["frozen", "ignored", "unexplained"]:
+        """Return which case of the guarantees applies: "a process is paused, or continues after it should have stopped"."""
+        # Without a long fault, the earlier run must keep its job, even if it hangs.
+        faults = self._faults_between(earlier.worker, earlier.first_at, later.first_at)
+        if not any(fault.end - fault.begin >= _TTR_S for fault in faults):
+            return "unexplained"
+        if earlier.ignores_interruption:
+            return "ignored"
+        has_stopped = earlier.lines_after_freeze <= _LINES_AFTER_FREEZE_MAX
+        return "frozen" if earlier.frozen_after < later.first and has_stopped else "unexplained"
 
     def _groups(self) -> dict[str, list[str]]:
         groups = defaultdict(list)

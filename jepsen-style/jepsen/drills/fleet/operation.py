@@ -11,12 +11,14 @@ import contextlib
 import itertools
 import signal
 import sys
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
 import aiohttp
 
+from coterie.client.rpc.responses import ScheduleView
 from coterie.config.values import Address
 from coterie.launcher.cluster import HOST
 from jepsen.drills.drill import Drill
@@ -31,7 +33,9 @@ MACHINES: Final = ("steady", "deployed", "web")
 """Each has its own link to every node."""
 
 _APPLICATIONS: Final = ("django", "app", "go", "typescript")
-_SCHEDULES: Final = ("poll", "report")
+_SCHEDULES: Final = {"poll": 10, "report": 60}
+"""The seconds between their due times."""
+
 _DJANGO_TUBE: Final = "shop/default"
 _TUBES: Final = (_DJANGO_TUBE, "app", "go", "go-risky", "typescript", "typescript-risky")
 
@@ -41,12 +45,15 @@ _FREEZE_S: Final = 100
 
 _DRAIN_S_MAX: Final = 900
 
+_IDLE_S_MAX: Final = 300
+"""A steady worker or a schedule that completes nothing for this long is stuck. No fault lasts half as long."""
+
 
 class Fleet:
     """The programs, and their ledger.
 
     Attributes:
-        workers: by name, such as `go steady`. The web server is `django web`.
+        workers: by name, such as `go-steady`. The web server is `django-web`.
     """
 
     def __init__(self, drill: Drill) -> None:
@@ -68,9 +75,11 @@ class Fleet:
                 *(app.spawn(self._deploy(name, minutes)) for name in _APPLICATIONS),
             ]
             puts = [app.spawn(one.run(until_s=app.now() + 60 * minutes)) for one in producers]
+            began = time.time()
             yield
             await asyncio.wait([*puts, *faults], timeout=_DRAIN_S_MAX)
             await self._finish()
+            self._check_steady_workers(began, began + 60 * minutes)
             reading.cancel()
 
     # The start.
@@ -122,11 +131,9 @@ class Fleet:
         )
 
     def _run(self, application: str, machine: str, command: Sequence[object]) -> None:
-        name, log = (
-            f"{application} {machine}",
-            self._drill.bed.root / "logs" / f"{application}-{machine}.log",
-        )
-        self.workers[name] = Worker(name, command, self._environ(machine), log)
+        name = f"{application}-{machine}"
+        log = self._drill.bed.root / "logs" / f"{name}.log"
+        self.workers[name] = Worker(name, command, self._environ(machine), log, self._ledger)
         self._drill.app.spawn(self.workers[name].supervise())
 
     async def _producers(self, stack: contextlib.AsyncExitStack, address: str) -> list[Producer]:
@@ -172,12 +179,12 @@ class Fleet:
             await fault()
 
     async def _deploy(self, application: str, minutes: float) -> None:
-        worker, number = self.workers[f"{application} deployed"], _APPLICATIONS.index(application)
+        worker, number = self.workers[f"{application}-deployed"], _APPLICATIONS.index(application)
         stop, kill = (
             partial(worker.restart, signal.SIGTERM),
             partial(worker.restart, signal.SIGKILL),
         )
-        faults = [stop, partial(worker.freeze, _FREEZE_S, self._ledger), stop, kill, stop]
+        faults = [stop, partial(worker.freeze, _FREEZE_S), stop, kill, stop]
         # Each application begins at another time, and with another fault.
         await asyncio.sleep(number * _DEPLOY_EVERY_S / len(_APPLICATIONS))
         await self._repeat(
@@ -189,9 +196,13 @@ class Fleet:
 
         async def cut(machine: str, how: Callable[..., Awaitable[None]], seconds: float) -> None:
             links = self._links(machine)
-            await how(*links)
-            await asyncio.sleep(seconds)
-            await network.repair(*links)
+            with contextlib.ExitStack() as stack:
+                for name in self.workers:
+                    if name.endswith(machine):
+                        stack.enter_context(self._ledger.fault(name, how.__name__))
+                await how(*links)
+                await asyncio.sleep(seconds)
+                await network.repair(*links)
 
         # A cut of 80 s ends the reservations of its machine. In twelve turns, each of the three machines gets each of the four faults.
         ways = (network.silence, 80), (network.cut, 5), (network.cut, 80), (network.silence, 20)
@@ -206,6 +217,7 @@ class Fleet:
             schedules = [admin.schedule(f"app.schedules/{name}") for name in _SCHEDULES]
             for schedule in schedules:
                 await schedule.pause()
+            paused_at = time.time()
 
             async def waiting() -> int:
                 views = [await admin.tube(tube).show() for tube in _TUBES]
@@ -222,18 +234,7 @@ class Fleet:
             drill.faults["safe"] += ledger.violations()
             drill.figures += ledger.figures()
             for name, schedule in zip(_SCHEDULES, schedules, strict=True):
-                view = await schedule.show()
-                done = sum(
-                    label.startswith(f"{name}@") and ledger.is_done(label) for label in ledger.runs
-                )
-                drill.require(
-                    "safe",
-                    done == view.fired,
-                    f"{name} has put {view.fired} jobs, and {done} are done",
-                )
-                drill.figures.append(
-                    f"schedule {name}: {done} done, {view.skipped} skipped, {view.missed} missed"
-                )
+                self._check_schedule(name, await schedule.show(), paused_at)
                 await schedule.delete()
             # The failed jobs cause warnings, until an operator purges them.
             failed = sum([await admin.tube(tube).purge(state="failed") for tube in _TUBES])
@@ -241,6 +242,38 @@ class Fleet:
             drill.require(
                 "safe", failed == broken, f"{failed} jobs are failed, but {broken} are broken"
             )
+
+    def _check_schedule(self, name: str, view: ScheduleView, paused_at: float) -> None:
+        drill, done = self._drill, self._ledger.due_times_of(name)
+        drill.figures.append(
+            f"schedule {name}: {len(done)} done, {view.skipped} skipped, {view.missed} missed"
+        )
+        drill.require(
+            "safe",
+            len(done) == view.fired,
+            f"{name} has put {view.fired} jobs, and {len(done)} are done",
+        )
+        # A schedule that stops at a failover stops its counters too, so compare them with the clock.
+        # The last due time can be on either side of the pause.
+        first = min(done, default=0)
+        due = (paused_at - first) // _SCHEDULES[name] + 1
+        counted = view.fired + view.skipped + view.missed
+        drill.require(
+            "safe", abs(counted - due) <= 1, f"{name} counts {counted} of {due:.0f} due times"
+        )
+        self._require_progress(f"schedule {name}", [first, *done, paused_at])
+
+    def _check_steady_workers(self, began: float, ended: float) -> None:
+        """Require work of each one. If it were stuck, the deployed worker would do all jobs, and no leak would show."""
+        for name in (f"{application}-steady" for application in _APPLICATIONS):
+            done = [at for at in self._ledger.completions_of(name) if began < at < ended]
+            self._require_progress(name, [began, *done, ended])
+
+    def _require_progress(self, name: str, times: Sequence[float]) -> None:
+        idle_s = max(later - earlier for earlier, later in itertools.pairwise(times))
+        figure = f"the longest pause of {name} was {idle_s:.0f} s"
+        self._drill.figures.append(figure)
+        self._drill.require("recovers", idle_s <= _IDLE_S_MAX, figure)
 
     async def _stop_workers(self) -> None:
         drill, workers = self._drill, self.workers.values()

@@ -49,8 +49,12 @@ class Producer(ABC):
         """Put a job, set its attribute `put`, and return its id if it is committed."""
 
     @abstractmethod
-    async def _cancel(self, id: str) -> None:
-        """Cancel a job, also if it runs. Raise `CoterieError` or `aiohttp.ClientError` if that is not acknowledged."""
+    async def _cancel(self, id: str) -> bool:
+        """Cancel a job, also if it runs, and return whether it was waiting.
+
+        Raises:
+            CoterieError, aiohttp.ClientError: the cancel is not acknowledged.
+        """
 
     async def run(self, *, until_s: float) -> None:
         """Put jobs until this time of the drill. After a slow put, catch up."""
@@ -77,10 +81,12 @@ class Producer(ABC):
             await asyncio.sleep(2)
             if job.label in self._ledger.runs:
                 break
-        while not job.is_cancelled and not self._ledger.is_done(job.label):
+        while not self._ledger.is_done(job.label):
             with contextlib.suppress(CoterieError, aiohttp.ClientError, TimeoutError):
-                await self._cancel(id)
-                job.is_cancelled = True
+                # If the job was not waiting and has never run, the cluster may have lost it.
+                if await self._cancel(id) or job.label in self._ledger.runs:
+                    self._ledger.note("cancelled", label=job.label)
+                    return
             await asyncio.sleep(1)
 
 
@@ -116,8 +122,8 @@ class ClientProducer(Producer):
         job.put = "committed"
         return str(put.job)
 
-    async def _cancel(self, id: str) -> None:
-        await self._client.tube(self.name).cancel(int(id), running=True)
+    async def _cancel(self, id: str) -> bool:
+        return await self._client.tube(self.name).cancel(int(id), running=True)
 
 
 class WebProducer(Producer):
@@ -149,6 +155,6 @@ class WebProducer(Producer):
         job.put = "refused" if rolls_back else "committed"
         return id
 
-    async def _cancel(self, id: str) -> None:
-        async with self._http.post("/cancel", json={"id": id}):
-            pass
+    async def _cancel(self, id: str) -> bool:
+        async with self._http.post("/cancel", json={"id": id}) as response:
+            return await response.json() is True

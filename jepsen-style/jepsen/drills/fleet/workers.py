@@ -17,7 +17,7 @@ from jepsen.drills.fleet.ledger import Ledger
 _STOP_S_MAX: Final = 60
 """A worker has 25 s of grace, and then a few seconds to stop its jobs and to report them."""
 
-_MARK: Final = "FLEET_WORKER"
+_MARK: Final = "FLEET_MARK"
 """All processes of a worker inherit this variable, so they can be found even after their parent has died."""
 
 
@@ -30,14 +30,20 @@ class Worker:
     """
 
     def __init__(
-        self, name: str, command: Sequence[object], environ: Mapping[str, str], log: Path
+        self,
+        name: str,
+        command: Sequence[object],
+        environ: Mapping[str, str],
+        log: Path,
+        ledger: Ledger,
     ) -> None:
         self.name = name
         self.mark = str(log)
         self.ends = Counter[str]()
         self.complaints: list[str] = []
         self._command = [*map(str, command)]
-        self._environ = {**environ, _MARK: self.mark}
+        self._environ = {**environ, "FLEET_WORKER": name, _MARK: self.mark}
+        self._ledger = ledger
         self._log = log
         self._process: asyncio.subprocess.Process | None = None
         self._cause = ""
@@ -66,7 +72,8 @@ class Worker:
             finally:
                 self._send(signal.SIGKILL)
             self.ends[f"{self._cause}: {processes.ending_of(code)}"] += 1
-            await asyncio.sleep(1)
+            with self._ledger.fault(self.name, "end"):
+                await asyncio.sleep(1)
 
     async def restart(self, number: signal.Signals) -> None:
         """End the current process with a signal, and wait for that."""
@@ -74,9 +81,10 @@ class Worker:
             return
         assert self._process is not None
         self._cause = number.name
-        self._send(number)
         try:
-            await asyncio.wait_for(self._process.wait(), _STOP_S_MAX)
+            with self._ledger.fault(self.name, number.name):
+                self._send(number)
+                await asyncio.wait_for(self._process.wait(), _STOP_S_MAX)
         except TimeoutError:
             self.complaints.append(f"{self.name} still ran {_STOP_S_MAX} s after {number.name}")
             self._send(signal.SIGKILL)
@@ -86,12 +94,13 @@ class Worker:
         self._restarts = False
         await self.restart(signal.SIGTERM)
 
-    async def freeze(self, seconds: float, ledger: Ledger) -> None:
+    async def freeze(self, seconds: float) -> None:
         """Stop its main process for some time. The child processes of a Python worker continue."""
         if pid := self.pid:
-            self._send(signal.SIGSTOP)
-            await asyncio.sleep(seconds)
-            ledger.note_freeze(pid)
+            with self._ledger.fault(self.name, "SIGSTOP"):
+                self._send(signal.SIGSTOP)
+                await asyncio.sleep(seconds)
+            self._ledger.note("thawed", worker=self.name, pid=pid)
             self._send(signal.SIGCONT)
 
     def _send(self, number: int) -> None:
