@@ -391,15 +391,17 @@ def _no_flag() -> Off:
 
 def _commands_not_held() -> Off:
     """A leader appends commands during a transfer."""
-    check = Engine._checkCommandsToApply
+    # The engine and the proposer's timer both read this. If only the engine forgot the transfer,
+    # the timer would still not schedule the next entry.
+    can_take_entry = vars(Engine)["can_take_entry"].fget
 
-    def careless(self: Engine) -> None:
+    def careless(self: Engine) -> bool:
         handover, self._leading.handover = self._leading.handover, None
-        check(self)
-        if self.is_leader:
-            self._leading.handover = handover
+        can_take: bool = can_take_entry(self)
+        self._leading.handover = handover
+        return can_take
 
-    return replaced(Engine, _checkCommandsToApply=careless)
+    return replaced(Engine, can_take_entry=property(careless))
 
 
 def _no_commit_notice() -> Off:
