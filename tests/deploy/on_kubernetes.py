@@ -72,7 +72,7 @@ def test_a_lock_outlasts_maintenance_and_a_backup_is_restored(shell: Shell) -> N
     shop.put()
     shell.follow("containers.md#backups")
     made = shell.follow("containers.md#backups")
-    (backup,) = re.findall(r"coterie-\w+\.backup", made)
+    (backup,) = re.findall(r"coterie-[\w-]+\.backup", made)
 
     with shop.holding() as token:
         shell.follow("containers.md#certificates", own)
