@@ -258,6 +258,40 @@ def uses_its_process():
 
 
 @job
+def holds_a_lock(is_deaf):
+    if is_deaf:  # Like a call in C that cannot be interrupted.
+        signal.signal(signal.SIGUSR2, signal.SIG_IGN)
+    with coterie.Client() as client, client.session(ttl="15s") as session, session.lock("report"):
+        start_stubborn_subprocesses()
+        wait_for("gate")
+        note("finished")
+
+
+@job
+def survives_a_lost_lock():
+    with coterie.Client() as client:
+        session = client.session(ttl="15s").open()
+        with session.lock("earlier"):
+            pass
+        lock = session.lock("report").acquire()
+        note("started")
+        while lock.state != "lost":
+            time.sleep(0.01)
+        note("lost")
+        wait_for("gate")
+
+
+@job
+def unpacks_an_upload():
+    os.chdir("upload")
+    import colorsys
+
+    import own_module
+
+    return [hasattr(colorsys, "rgb_to_hsv"), own_module.VALUE]
+
+
+@job
 def leaves_an_alarm():
     signal.alarm(600)
 

@@ -116,6 +116,15 @@ def test_an_application_may_change_its_folder_and_the_timeout_of_sockets(project
     assert project.result(job) == 7
 
 
+def test_a_job_that_changes_its_folder_imports_nothing_from_there(project: Project) -> None:
+    (project.folder / "upload").mkdir()
+    (project.folder / "upload/colorsys.py").touch()
+    (project.folder / "own_module.py").write_text("VALUE = 7")
+    job = project.put("unpacks_an_upload")
+    project.burst()
+    assert project.result(job) == [True, 7]
+
+
 @pytest.mark.parametrize("project", ["app"], indirect=True)
 def test_an_application_may_remove_a_secret_from_its_environment(project: Project) -> None:
     project.at_import("os.environ.pop('SECRET')")

@@ -6,6 +6,7 @@ import os
 import pkgutil
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 import click
@@ -20,7 +21,8 @@ def imported(target: str, endpoints: Sequence[str]) -> Any:
         raise click.UsageError(f'invalid name "{target}"; expected one such as shop.jobs:app')
     # Clients of the module use the same cluster.
     os.environ.update(child_environ(os.environ, endpoints))
-    sys.path.insert(0, "")
+    # Not "": if a job changes its folder to an upload, its next import would run code from there.
+    sys.path.insert(0, str(Path.cwd()))
     try:
         found = getattr(pkgutil.resolve_name(f"{module}:"), attribute, None)
     except ModuleNotFoundError as error:
