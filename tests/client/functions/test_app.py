@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import shlex
 import subprocess
 import sys
 import threading
@@ -675,10 +676,22 @@ def test_the_rights_that_the_page_names(
                 call()
 
 
+@pytest.mark.coterie_nodes(1)
+@pytest.mark.coterie_access(True)
+def test_the_role_of_the_manual_can_remove_a_schedule(
+    coterie_fresh_cluster: ProcessCluster,
+) -> None:
+    page = (ROOT / "docs/pages/systemd.md").read_text("utf-8")
+    role = page.partition("$ coterie roles set shop ")[2].partition("\n")[0]
+    with using(coterie_fresh_cluster, *shlex.split(role)):
+        assert apply(version(report={"cron": "@daily"})) == {"report": "create"}
+        assert apply(version(report={})) == {"report": "remove"}
+
+
 @contextmanager
-def using(cluster: ProcessCluster, right: str) -> Iterator[None]:
-    """Within the block, let all apps have only this right."""
-    token = cluster.token(right)
+def using(cluster: ProcessCluster, *rights: str) -> Iterator[None]:
+    """Within the block, let all apps have only these rights."""
+    token = cluster.token(*rights)
     with (
         ExitStack() as clients,
         redirect_apps(lambda: clients.enter_context(Client(cluster.urls, token=token))),

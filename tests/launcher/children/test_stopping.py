@@ -145,6 +145,43 @@ def test_a_lost_job_is_interrupted_and_its_worker_continues(
     assert project.tube.job(job).state == "failed"
 
 
+def take_lock_away(coterie: VirtualCluster, how: str) -> None:
+    client = coterie.client()
+    if how == "revocation":
+        client.call(operations.revoke_lock("report"))
+    else:
+        [holder] = client.lock("report").show().holders
+        client.revoke_session(holder.session, force=True)
+
+
+@pytest.mark.parametrize(("how", "is_deaf"), [("revocation", False), ("end of the session", True)])
+def test_the_loss_of_a_lock_interrupts_the_function_in_its_block(
+    project: Project, coterie: VirtualCluster, how: str, is_deaf: bool
+) -> None:
+    """Otherwise, it would work beside the next holder until the end of the block."""
+    job = project.put("holds_a_lock", {"is_deaf": is_deaf})
+    project.start(KILL_AFTER_MS="500")
+    [child] = project.pids("started", 1)
+    take_lock_away(coterie, how)
+    view = project.until_free(job)
+    assert project.are_dead([child, *project.pids("subprocess")])
+    assert (view.state, view.failures, view.last_error.type) == ("retrying", 1, "LockLost")
+    assert 'lock "report"' in view.last_error.message
+    assert project.until_free(project.put("healthy")).state == "done"
+
+
+def test_a_function_outside_of_a_block_handles_the_loss_of_its_lock_itself(
+    project: Project, coterie: VirtualCluster
+) -> None:
+    job = project.put("survives_a_lost_lock")
+    project.start()
+    project.pids("started", 1)
+    take_lock_away(coterie, "end of the session")
+    project.pids("lost", 1)
+    project.open_gate()
+    assert project.until_free(job).state == "done"
+
+
 # Subprocesses.
 
 

@@ -217,6 +217,9 @@ class FunctionCall:
     def save_result(self, result: object) -> None:
         """Do nothing. In a child process, this makes the job done even if the rest of the handler is killed."""
 
+    def on_block(self, _: Hold) -> None:
+        """Do nothing: if the grant of a `with` block is lost, Python cannot interrupt its thread."""
+
     def on_cancelled_wait(self, work: Future[Any]) -> None:
         """End only after this work of a thread, unless the handler has abandoned it before its interruption."""
         if self.reason is not None or self._is_loop_ending:

@@ -20,7 +20,7 @@ from weakref import ref
 
 import msgspec
 
-from coterie.client.leases.holds import lock_lost
+from coterie.client.leases.holds import Hold, lock_lost
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import failure_of, result_of, traceback_of
 from coterie.client.workers.calls import (
@@ -42,6 +42,7 @@ from coterie.launcher.children.messages import (
     STACKS_VARIABLE,
     Answer,
     Failure,
+    LostInBlock,
     Outcome,
     Question,
     Started,
@@ -219,6 +220,16 @@ class _Call:
     def _save(self, outcome: Outcome) -> None:
         self._saved = outcome
         self._send(msgspec.structs.replace(outcome, is_provisional=True).encoded())
+
+    def on_block(self, block: Hold) -> None:
+        """Let the parent interrupt the function if the lock of a `with` block is lost. Another job may get that lock."""
+
+        def on_loss(loss: LockLost) -> None:
+            # A fork of the function, or a thread that it has left behind, must not interrupt another job.
+            if self._hold.grant is not None and os.getpid() == self._pid:
+                self._send(LostInBlock(detail=loss.detail).encoded())
+
+        block.watch_block(on_loss)
 
     def on_cancelled_wait(self, _: object) -> None:
         """Do nothing: after an interruption, the job stays reserved until this process has ended with its threads."""

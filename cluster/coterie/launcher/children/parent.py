@@ -24,6 +24,7 @@ import msgspec
 from coterie.api.limits import TRACEBACK_LENGTH_MAX
 from coterie.client.jobs import AsyncJob, end_job, reservation_of
 from coterie.client.leases.held import hold_of
+from coterie.client.leases.holds import Interruption
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import FunctionFailed, payload_in
 from coterie.client.rpc.responses import JobMoved
@@ -39,6 +40,7 @@ from coterie.launcher.children.messages import (
     Answer,
     End,
     FromChild,
+    LostInBlock,
     Message,
     Outcome,
     Question,
@@ -198,6 +200,8 @@ class _Child:
     _has_started = False
     _outcome: Outcome | None = None
     _deferred_end: End | None = None
+    # Set if the loss of a lock has interrupted the function. The worker still has the job, and sees an ordinary failure.
+    _lock_loss: Interruption | None = None
     # The time limit of the question that is being answered.
     _answering: asyncio.Timeout | None = None
 
@@ -304,11 +308,12 @@ class _Child:
     async def run(self, job: AsyncJob) -> object:
         """Pass a job to the child, and end as a handler would: return its result, or raise its error."""
         self._job, self._has_started, self._outcome, self._deferred_end = job, False, None, None
+        self._lock_loss = None
         try:
             # First, so that the guard knows the lease even if this process freezes now.
             self._guarded.update_deadlines()
             reservation, body = reservation_of(job)
-            self._send(Work(reservation=reservation, body=body, status=_status_of(job)))
+            self._send(Work(reservation=reservation, body=body, status=self._status_of(job)))
             await self._until(lambda: self._has_finished or self._ending is not None)
             if self._has_started and not self._has_finished and self._was_stopped_by_guard:
                 text = "%s did not end after its interruption, so its process was killed"
@@ -357,6 +362,9 @@ class _Child:
             if not failure.is_final:
                 raise error
             await job.fail(error=error)
+        elif self._lock_loss is not None:
+            # A function that blocks the renewals loses its lock each time. Without a failure, it would run forever.
+            raise FunctionFailed("LockLost", self._lock_loss.why)
         elif outcome is not None:
             hold.has_warned = True
         elif self._was_stopped_by_guard:
@@ -375,10 +383,13 @@ class _Child:
     def _note_signal(self, job: AsyncJob) -> None:
         """Interrupt the hold, if the child got its signal from a deadline of the guard or from another process."""
         self.stop()
-        if (hold := hold_of(job)).interruption is None:
+        if self._interruption_of(job) is None:
             why = "it was not renewed in time, or its process got SIGUSR2"
             LOG.warning("%s was interrupted, and will run again: %s", job, why)
-            hold.interrupt("loss", why)
+            hold_of(job).interrupt("loss", why)
+
+    def _interruption_of(self, job: AsyncJob) -> Interruption | None:
+        return self._lock_loss or hold_of(job).interruption
 
     # Messages.
 
@@ -402,6 +413,10 @@ class _Child:
     async def _handle(self, job: AsyncJob, message: FromChild) -> None:
         if isinstance(message, Started):
             self._has_started = True
+        elif isinstance(message, LostInBlock):
+            if self._interruption_of(job) is None:
+                self._lock_loss = Interruption("loss", message.detail)
+                self.stop()
         elif isinstance(message, Outcome):
             self._outcome = message
             self._changed.set()
@@ -425,24 +440,23 @@ class _Child:
                 return await job.touch()
             case WillCount():
                 return await will_count(self._worker, job, waits=question.waits)
-            case End() if hold_of(job).interruption is None:
+            case End() if self._interruption_of(job) is None:
                 return await end_job(job, question.operation, question.fields)
             case End():
                 # Another worker would get the job, or the next one of its group, beside the subprocesses of this one.
                 self._deferred_end = question
                 return JobMoved(job=job.id, tube=job.tube, state="reserved", ready_in_ms=0)
-        return _status_of(job)
+        return self._status_of(job)
+
+    def _status_of(self, job: AsyncJob) -> Status:
+        hold = hold_of(job)
+        return Status(
+            lease_fields=vars(hold.lease),
+            why_lost=None if hold.state in {"held", "grace"} else hold.loss().detail,
+            is_exclusive=hold.is_exclusive,
+            interruption=self._interruption_of(job),
+        )
 
     def _send(self, message: Message) -> None:
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(message.encoded())
-
-
-def _status_of(job: AsyncJob) -> Status:
-    hold = hold_of(job)
-    return Status(
-        lease_fields=vars(hold.lease),
-        why_lost=None if hold.state in {"held", "grace"} else hold.loss().detail,
-        is_exclusive=hold.is_exclusive,
-        interruption=hold.interruption,
-    )
