@@ -407,7 +407,7 @@ class TestCancel:
 
 class TestDeadLetter:
     def test_only_failed_attempts_count(self) -> None:
-        """For all ways in which a reservation can end."""
+        """For all ways in which the last reservation can end."""
         drive = Drive()
         ended = {}
         for name, ends in (
@@ -418,7 +418,9 @@ class TestDeadLetter:
             ("expired", lambda *_: None),
         ):
             (session,) = drive.open(500)
-            drive.one(put(retry=Retry(1)))
+            drive.one(put(retry=Retry(2)))
+            (job,) = taken(drive)
+            drive.one(ReleaseJob(job.job, job.token, error=FAILURE, delay_ms=0))
             (job,) = taken(drive, session=session)
             drive.one(ends(job.job, job.token, session) or put("other"))
             drive.at(drive.machine.now_ms + 500)
@@ -426,11 +428,11 @@ class TestDeadLetter:
             ended[name] = (info.state, info.attempts, info.failures)
             drive.one(CancelJob(job.job))
         assert ended == {
-            "released": ("ready", 1, 0),
-            "failed": ("failed", 1, 1),
-            "returned": ("ready", 0, 0),
-            "closed": ("ready", 1, 0),
-            "expired": ("failed", 1, 1),
+            "released": ("ready", 2, 1),
+            "failed": ("failed", 2, 2),
+            "returned": ("ready", 1, 1),
+            "closed": ("ready", 2, 1),
+            "expired": ("failed", 2, 2),
         }
 
 

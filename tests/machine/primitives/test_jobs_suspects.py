@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from coterie.api.failures import Failure
 from coterie.api.jobs import (
     DeleteJob,
     JobsRetried,
@@ -144,6 +145,20 @@ def test_a_death_as_the_only_job_is_an_ordinary_failure(drive: Drive) -> None:
     assert (seen(drive, 1).state, seen(drive, 1).suspect) == ("ready", False)
     die(drive, 1)
     assert seen(drive, 1).state == "failed"
+
+
+@pytest.mark.parametrize("ending", ["death", "error"])
+def test_a_waiter_that_is_dead_does_not_use_up_the_only_attempt(drive: Drive, ending: str) -> None:
+    """After a power loss, the request of an idle worker still waits, and gets the next job."""
+    drive.ask(put(retry=Retry(max_failures=1)))
+    taken(drive, worker="dead")
+    after(drive, 60_000)
+    [job] = taken(drive, worker="alive")
+    assert (job.attempt, job.failures) == (2, 0)
+    if ending == "error":
+        drive.ask(ReleaseJob(job.job, job.token, error=Failure("KeyError")))
+    after(drive, 60_000)
+    assert seen(drive, job.job).state == "failed"
 
 
 @pytest.mark.parametrize(("limit", "state"), [(1, "failed"), (25, "failed"), (0, "ready")])

@@ -90,6 +90,16 @@ def _setting(job: Job, name: str) -> int:
     return int(getattr(DEFAULT_RETRY, name) if value is None else value)
 
 
+def is_death_excused(job: Job, reservation: Reservation) -> bool:
+    """Return whether a death that was just counted does not count towards `max_failures`.
+
+    If an idle worker loses its power, its request still waits, and gets the next job. With a limit of 1, that job
+    would be given up although it has never started. So the first failure of a job is not its last if it is a death.
+    """
+    limit = max_failures(job, is_front=reservation.is_front)
+    return reservation.is_shared or (limit == 1 and job.counters.failures == 1)
+
+
 def is_exhausted(job: Job, reservation: Reservation) -> bool:
     """Return whether a job is given up, after the failure of this reservation was counted."""
     limit, past = max_failures(job, is_front=reservation.is_front), job.counters

@@ -75,7 +75,7 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
 
     Attributes:
         excused_failures: the part of `failures` that does not count towards the limit: those before the last manual
-            retry, and deaths beside other jobs.
+            retry, and the deaths of `failures.is_death_excused`.
         traceback: the traceback of the last error; empty if that error was shortened.
         ready_ms: cluster time at which the job last became ready; 0 if unknown.
         started_ms: wall time of the last reservation; 0 without one.
