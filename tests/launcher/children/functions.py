@@ -268,6 +268,20 @@ def holds_a_lock(is_deaf):
 
 
 @job
+def finds_the_loss_itself(is_handled):
+    client = coterie.Client()
+    session = client.session(ttl="15s").open()
+    try:
+        with session.lock("report") as lock:
+            # As after a pause of the process: the clock shows the loss before any timer has run.
+            lock.lease.lose("it was not renewed")
+            lock.ensure_held()
+    except coterie.LockLost:
+        if not is_handled:
+            raise
+
+
+@job
 def survives_a_lost_lock():
     with coterie.Client() as client:
         session = client.session(ttl="15s").open()

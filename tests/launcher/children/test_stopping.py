@@ -170,6 +170,19 @@ def test_the_loss_of_a_lock_interrupts_the_function_in_its_block(
     assert project.until_free(project.put("healthy")).state == "done"
 
 
+@pytest.mark.parametrize("is_handled", [False, True])
+def test_a_function_that_finds_the_loss_first_has_the_same_outcome(
+    project: Project, is_handled: bool
+) -> None:
+    """Otherwise, a race with the signal would decide whether its job is retried, given up or done."""
+    job = project.put("finds_the_loss_itself", {"is_handled": is_handled})
+    # By default, Django retries no error.
+    project.burst(**({"RETRY_ON": "KeyError"} if project.kind == "app" else {}))
+    view = project.tube.job(job)
+    assert (view.state, view.failures, view.last_error.type) == ("retrying", 1, "LockLost")
+    assert project.pids("FAILED") == []
+
+
 def test_a_function_outside_of_a_block_handles_the_loss_of_its_lock_itself(
     project: Project, coterie: VirtualCluster
 ) -> None:

@@ -189,6 +189,7 @@ class _Call:
     def __init__(self, job: ChildJob, hold: ChildHold, send: Callable[[bytes], None]):
         self._job, self._hold, self._send = job, hold, send
         self._pid, self._subprocess_usage = os.getpid(), _subprocess_usage()
+        self._thread = threading.get_ident()
 
     def run(
         self, worker: AsyncWorker, wait: Callable[[Awaitable[object], Context], object]
@@ -222,12 +223,15 @@ class _Call:
         self._send(msgspec.structs.replace(outcome, is_provisional=True).encoded())
 
     def on_block(self, block: Hold) -> None:
-        """Let the parent interrupt the function if the lock of a `with` block is lost. Another job may get that lock."""
+        """Interrupt the function if the lock of a `with` block is lost. Another job may get that lock."""
 
         def on_loss(loss: LockLost) -> None:
             # A fork of the function, or a thread that it has left behind, must not interrupt another job.
             if self._hold.grant is not None and os.getpid() == self._pid:
                 self._send(LostInBlock(detail=loss.detail).encoded())
+                # The function may have found the loss itself, and wait for the end of its block. The guard's signal
+                # would then race with its `LockLost`, which could give the job up.
+                signal.pthread_kill(self._thread, INTERRUPT)
 
         block.watch_block(on_loss)
 
