@@ -1,7 +1,7 @@
 // Flood is the load of the drills in jepsen-style. Each second, it prints the numbers of calls that
 // have succeeded, were refused, and have an unknown outcome. It runs until it is killed.
 //
-//	flood patient             256 callers, each with one call at a time, which shares its request with no other
+//	flood patient             256 callers, each with one call at a time, spread over many tubes
 //	flood impatient HIGH LOW  HIGH calls a second for a minute, and then LOW; each tries three times for 0.5 s
 //	flood large-jobs          4 callers, each with one job of 50 kB at a time
 //	flood batches             1,000 callers, each with its own client and one batch of 100 jobs at a time
@@ -87,6 +87,7 @@ func put(ctx context.Context, client *coterie.Client, bytes int) error {
 
 // putAlone measures the capacity for callers that arrive one by one, as the impatient ones do. Patient callers
 // get their responses together, so with one tube, their next puts would share a request and cost much less.
+// The last two digits of the key therefore choose the tube.
 func putAlone(ctx context.Context, client *coterie.Client) error {
 	put := job(100)
 	put.Tube += "-" + put.Key[max(0, len(put.Key)-2):]
