@@ -25,7 +25,7 @@ from coterie.client.rpc.result_ids import KeyedJob
 from coterie.django.compat import normalize_json
 from coterie.django.options import Config
 
-# The cluster can count the death of a worker as a failure, and the task must run again even without RETRIES.
+# The death of a worker or a lost lock can count as a failure, and the task must run again even without RETRIES.
 WORKER_DEATHS_MAX = 25
 # The cluster refuses JSON with more levels.
 JSON_DEPTH_MAX = 100

@@ -21,13 +21,13 @@ from coterie.client.functions import unknown_jobs
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.function_call import current_call
 from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job
 from coterie.client.sync.mixins import inner_of
 from coterie.client.sync.portal import is_gevent
 from coterie.client.workers.attempts import use_time_limits
-from coterie.client.workers.calls import GiveUp, is_retried
-from coterie.client.workers.offloading import current_call
+from coterie.client.workers.calls import GiveUp, is_lost_lock, is_retried
 from coterie.client.workers.service import GRACE, has_functions
 from coterie.client.workers.worker import (
     before_run,
@@ -200,7 +200,8 @@ class TaskWorker:
             function = partial(task.func, *context, *result.args, **result.kwargs)
             returned = call_task(hold, function, partial(_save, result))
         except BaseException as error:
-            is_last = job.failures >= options.retries or job.failures + 1 == job.max_failures
+            may_retry = job.failures < options.retries or is_lost_lock(error)
+            is_last = not may_retry or job.failures + 1 == job.max_failures
             if is_last or not is_retried(error, options.retried_errors(), hold):
                 report = partial(self._report_failure, job, result, error)
                 current_call().give_up = GiveUp(error, report)

@@ -22,6 +22,7 @@ from functools import partial, wraps
 from pathlib import Path
 
 import coterie
+from coterie.client.rpc import operations
 
 JOBS = []
 # Ignores SIGTERM, and prints a line when it does.
@@ -279,6 +280,58 @@ def finds_the_loss_itself(is_handled):
     except coterie.LockLost:
         if not is_handled:
             raise
+
+
+@job
+async def finds_the_loss_itself_async(is_handled):
+    async with coterie.AsyncClient() as client:
+        session = await client.session(ttl="15s").open()
+        try:
+            async with session.lock("report") as lock:
+                lock.lease.lose("it was not renewed")
+                lock.ensure_held()
+        except coterie.LockLost:
+            if not is_handled:
+                raise
+
+
+@job
+async def holds_a_lock_for_a_thread(ttl):
+    async with (
+        coterie.AsyncClient() as client,
+        client.session(ttl=ttl) as session,
+        session.lock("report"),
+    ):
+        try:
+            await asyncio.to_thread(gated)
+        finally:
+            # A real wait, which a second cancellation would end.
+            await asyncio.sleep(0.2)
+            note("cleaned up")
+
+
+@job
+def loses_a_lock(where):
+    """Raise a `LockLost` that has interrupted no block."""
+    with coterie.Client() as client, client.session(ttl="15s") as session:
+        lock = session.lock(where).acquire()
+        if where == "release":
+            client.call(operations.revoke_lock(where))
+            lock.release()
+        else:
+            lock.lease.lose("it was not renewed")
+
+
+@job
+async def loses_a_lock_in_a_task_group():
+    async with asyncio.TaskGroup() as group:
+        group.create_task(asyncio.to_thread(loses_a_lock, "release"))
+
+
+@job
+def waits_for_a_lock_in_an_outage(url):
+    with coterie.Client([url], timeout_ms=100) as client:
+        client.lock("report").acquire(wait="1h")
 
 
 @job

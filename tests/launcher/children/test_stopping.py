@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 
 import pytest
 
 from coterie.client.rpc import operations
 from coterie.testing import VirtualCluster
 from tests.django.working import until
-from tests.launcher.children.project import Project, send
+from tests.launcher.children.project import Project, each_pool, only_django, send
+from tests.polling import DEADLINE_S
 
 # The outcome.
 
@@ -170,12 +172,38 @@ def test_the_loss_of_a_lock_interrupts_the_function_in_its_block(
     assert project.until_free(project.put("healthy")).state == "done"
 
 
+def test_a_thread_of_a_coroutine_is_killed_before_the_lost_lock_can_be_granted_again(
+    project: Project, coterie: VirtualCluster
+) -> None:
+    """The cancellation of the block does not end its thread. The usual time until the kill is too long."""
+    job = project.put("holds_a_lock_for_a_thread", {"ttl": "15s"})
+    project.start(KILL_AFTER_MS="3600000")
+    [child] = project.pids("started", 1)
+    take_lock_away(coterie, "revocation")
+    view = project.until_free(job)
+    assert project.are_dead([child])
+    assert (view.state, view.failures, view.last_error.type) == ("retrying", 1, "LockLost")
+
+
+def test_the_loss_of_a_lock_cancels_a_coroutine_only_once(
+    project: Project, coterie: VirtualCluster
+) -> None:
+    job = project.put("holds_a_lock_for_a_thread", {"ttl": "10m"})
+    project.start()
+    project.pids("started", 1)
+    take_lock_away(coterie, "revocation")
+    project.pids("cleaned up", 1)
+    project.open_gate()
+    assert project.until_free(job).last_error.type == "LockLost"
+
+
+@pytest.mark.parametrize("name", ["finds_the_loss_itself", "finds_the_loss_itself_async"])
 @pytest.mark.parametrize("is_handled", [False, True])
 def test_a_function_that_finds_the_loss_first_has_the_same_outcome(
-    project: Project, is_handled: bool
+    project: Project, name: str, is_handled: bool
 ) -> None:
     """Otherwise, a race with the signal would decide whether its job is retried, given up or done."""
-    job = project.put("finds_the_loss_itself", {"is_handled": is_handled})
+    job = project.put(name, {"is_handled": is_handled})
     # By default, Django retries no error.
     project.burst(**({"RETRY_ON": "KeyError"} if project.kind == "app" else {}))
     view = project.tube.job(job)
@@ -193,6 +221,44 @@ def test_a_function_outside_of_a_block_handles_the_loss_of_its_lock_itself(
     project.pids("lost", 1)
     project.open_gate()
     assert project.until_free(job).state == "done"
+
+
+@each_pool
+def test_a_lost_lock_gives_no_job_up_wherever_it_is_noticed(
+    project: Project, options: list[str]
+) -> None:
+    jobs = [project.put("loses_a_lock", {"where": each}) for each in ("release", "session")]
+    jobs.append(project.put("loses_a_lock_in_a_task_group"))
+    # By default, Django retries no error.
+    variables = {"RETRY_ON": "KeyError"} if project.kind == "app" else {}
+    project.burst("--concurrency", "1", *options, **variables)
+    views = [project.tube.job(each) for each in jobs]
+    assert [(each.state, each.failures) for each in views] == [("retrying", 1)] * 3
+    assert [each.last_error.type for each in views] == ["LockLost", "LockLost", "ExceptionGroup"]
+    assert project.pids("FAILED") == []
+
+
+@only_django
+def test_a_task_that_loses_a_lock_at_its_last_attempt_is_reported(project: Project) -> None:
+    job = project.put("loses_a_lock", {"where": "release"}, max_failures=1)
+    project.burst()
+    assert (project.tube.job(job).state, len(project.pids("FAILED"))) == ("failed", 1)
+
+
+@each_pool
+def test_the_first_lock_of_a_new_client_in_a_function_waits_through_an_outage(
+    project: Project, options: list[str]
+) -> None:
+    """Outside of a function, a client that has never had a response takes its address for wrong."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(DEADLINE_S)
+        url = f"http://127.0.0.1:{server.getsockname()[1]}"
+        job = project.put("waits_for_a_lock_in_an_outage", {"url": url})
+        project.start(*options)
+        # More attempts than one call has time for.
+        for _ in range(8):
+            server.accept()[0].close()
+        assert project.tube.job(job).state == "reserved"
 
 
 # Subprocesses.

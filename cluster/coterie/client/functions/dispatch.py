@@ -21,12 +21,12 @@ from coterie.client.functions.hooks import Hook, with_hook
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.function_call import current_call
 from coterie.client.sync.client import Client, Job, Worker
 from coterie.client.sync.mixins import handle_for, inner_of
 from coterie.client.workers.attempts import use_time_limits
 from coterie.client.workers.calls import GiveUp, Handler, is_retried
 from coterie.client.workers.interruptions import await_function, call_function
-from coterie.client.workers.offloading import current_call
 from coterie.client.workers.worker import (
     before_run,
     name_limited_threads,

@@ -20,8 +20,9 @@ from weakref import ref
 from coterie.client.leases.held import Held, hold_of
 from coterie.client.leases.holds import Hold, Interruption, Reason
 from coterie.client.leases.renewer import CALLER
+from coterie.client.rpc.function_call import CALL
 from coterie.client.rpc.running_attempt import wake
-from coterie.client.workers.offloading import CALL, follow_threads
+from coterie.client.workers.offloading import follow_threads
 from coterie.client.workers.threads import Threads
 from coterie.errors import LockLost
 
@@ -101,8 +102,18 @@ class GiveUp(NamedTuple):
 
 
 def is_retried(error: BaseException, retry_on: ErrorClasses, hold: Hold) -> bool:
-    """Return whether the option `retry_on` allows a retry. It does not apply after an interruption, such as a time limit."""
-    return hold.interruption is not None or isinstance(error, retry_on)
+    """Return whether the option `retry_on` allows a retry. It does not apply to an interruption or a lost lock."""
+    return hold.interruption is not None or is_lost_lock(error) or isinstance(error, retry_on)
+
+
+def is_lost_lock(error: BaseException) -> bool:
+    """Return whether a function has ended because it has lost a lock, a session or another grant.
+
+    An outage or an operator has caused that, as with the death of a worker. So only `max_failures` gives the job up.
+    """
+    if isinstance(error, BaseExceptionGroup):
+        return error.subgroup(LockLost) is not None
+    return isinstance(error, LockLost)
 
 
 def checked_error_classes(option: str, given: object) -> ErrorClasses:
@@ -218,7 +229,7 @@ class FunctionCall:
         """Do nothing. In a child process, this makes the job done even if the rest of the handler is killed."""
 
     def on_block(self, _: Hold) -> None:
-        """Do nothing: if the grant of a `with` block is lost, Python cannot interrupt its thread."""
+        """Do nothing: if the grant of a `with` block is lost, Python cannot stop the function's threads."""
 
     def on_cancelled_wait(self, work: Future[Any]) -> None:
         """End only after this work of a thread, unless the handler has abandoned it before its interruption."""

@@ -14,19 +14,10 @@ import sys
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor, Future
 from contextlib import suppress
-from contextvars import ContextVar
 from functools import cache, partial
 from typing import Any
-from weakref import ref
 
-# The `FunctionCall`. Weak, because the tasks of a function inherit this variable, and can outlast the function.
-CALL: ContextVar[ref[Any]] = ContextVar("call")
-
-
-def current_call() -> Any:
-    """Return the call that has started the current task or thread, or None."""
-    call = CALL.get(None)
-    return None if call is None else call()
+from coterie.client.rpc.function_call import current_call
 
 
 def follow_threads(loop: Any) -> None:

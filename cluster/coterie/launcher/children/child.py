@@ -21,7 +21,9 @@ from weakref import ref
 import msgspec
 
 from coterie.client.leases.holds import Hold, lock_lost
+from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.function_call import CALL
 from coterie.client.rpc.payloads import failure_of, result_of, traceback_of
 from coterie.client.workers.calls import (
     GiveUp,
@@ -31,7 +33,6 @@ from coterie.client.workers.calls import (
     error_of_attempt,
 )
 from coterie.client.workers.interruptions import interrupt_function
-from coterie.client.workers.offloading import CALL
 from coterie.client.workers.signals import on_signals, remove_handlers
 from coterie.client.workers.worker import AsyncWorker, handler_for
 from coterie.errors import LockLost
@@ -224,14 +225,23 @@ class _Call:
 
     def on_block(self, block: Hold) -> None:
         """Interrupt the function if the lock of a `with` block is lost. Another job may get that lock."""
+        hold = self._hold
 
         def on_loss(loss: LockLost) -> None:
             # A fork of the function, or a thread that it has left behind, must not interrupt another job.
-            if self._hold.grant is not None and os.getpid() == self._pid:
-                self._send(LostInBlock(detail=loss.detail).encoded())
-                # The function may have found the loss itself, and wait for the end of its block. The guard's signal
-                # would then race with its `LockLost`, which could give the job up.
+            if hold.grant is None or os.getpid() != self._pid:
+                return
+            # The function may wait for a thread or a subprocess, which no exception stops. If the lease has run out,
+            # the cluster can grant the lock again after one margin, so the kill has to come before that.
+            kill_at_ms = now_ms() + block.lease.margin_ms // 2
+            self._send(LostInBlock(detail=loss.detail, kill_at_ms=kill_at_ms).encoded())
+            # The function may have found the loss itself, and return before the signal of the guard arrives.
+            if threading.get_ident() != self._thread:
                 signal.pthread_kill(self._thread, INTERRUPT)
+            elif hold.raise_in_function is not None:
+                # This is an `async with` block, which cancels its task. A second cancellation would end the clean-up.
+                hold.is_signalled = hold.has_warned = True
+                hold.raise_in_function = None
 
         block.watch_block(on_loss)
 

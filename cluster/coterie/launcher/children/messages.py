@@ -67,9 +67,15 @@ class Started(Message):
 
 
 class LostInBlock(Message):
-    """The function is in the `with` block of a lock or another grant, and has lost it. `detail` is that of `LockLost`."""
+    """The function is in the `with` block of a lock or another grant, and has lost it.
+
+    Attributes:
+        detail: the message of its `LockLost`.
+        kill_at_ms: when the processes of the child have to be killed.
+    """
 
     detail: str
+    kill_at_ms: int
 
 
 class Question(Message, kw_only=True):

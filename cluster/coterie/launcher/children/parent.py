@@ -26,10 +26,10 @@ from coterie.client.jobs import AsyncJob, end_job, reservation_of
 from coterie.client.leases.held import hold_of
 from coterie.client.leases.holds import Interruption
 from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.function_call import current_call
 from coterie.client.rpc.payloads import FunctionFailed, payload_in
 from coterie.client.rpc.responses import JobMoved
 from coterie.client.workers.attempts import STOP_WAIT_S, will_count
-from coterie.client.workers.offloading import current_call
 from coterie.client.workers.service import is_stopped
 from coterie.client.workers.supervisor import Phase, Supervisor
 from coterie.client.workers.worker import AsyncWorker, delegate_jobs, set_concurrency
@@ -189,6 +189,8 @@ class _Child:
     version: str | None = None
     _writer: asyncio.StreamWriter | None = None
     _is_stopped = False
+    # After the loss of a lock, it has less time than `KILL_AFTER_MS`.
+    _kill_at_ms = NEVER
     # How it has ended, when none of its processes is left.
     _ending: str | None = None
     _was_stopped_by_guard = False
@@ -301,7 +303,7 @@ class _Child:
             kill_at_ms = hold.lease.lost_at_ms
             # As late as possible, because a renewal may still succeed.
             signal_at_ms = max(hold.lease.grace_at_ms, kill_at_ms - KILL_AFTER_MS)
-        return 0 if self._is_stopped else signal_at_ms, kill_at_ms
+        return 0 if self._is_stopped else signal_at_ms, min(kill_at_ms, self._kill_at_ms)
 
     # A job.
 
@@ -416,7 +418,8 @@ class _Child:
         elif isinstance(message, LostInBlock):
             if self._interruption_of(job) is None:
                 self._lock_loss = Interruption("loss", message.detail)
-                self.stop()
+            self._kill_at_ms = min(self._kill_at_ms, message.kill_at_ms)
+            self.stop()
         elif isinstance(message, Outcome):
             self._outcome = message
             self._changed.set()
