@@ -197,6 +197,27 @@ async def test_a_session_is_closed_when_a_slow_block_has_ended(
     await rival.lock("x").acquire(wait="20s")
 
 
+async def test_a_wait_for_a_turn_may_begin_in_an_outage() -> None:
+    """The outage is longer than the timeout of a call, but not than the wait."""
+    now_ms = 0
+
+    async def outage(_: str) -> web.Response | None:
+        nonlocal now_ms
+        if now_ms:
+            return None
+        now_ms += 60_000
+        return problem("no_leader")
+
+    async with (
+        ProxiedNode() as server,
+        AsyncClient(server.endpoint, clock=lambda: now_ms) as client,
+    ):
+        await client.fifo("x").create()
+        server.gate = outage
+        async with client.fifo("x").turn(wait="1h"):
+            assert now_ms
+
+
 async def test_a_waiter_keeps_a_turn_that_begins_just_before_an_outage() -> None:
     """The outage is longer than the timeout of a call, but not than the wait."""
     now_ms = 0

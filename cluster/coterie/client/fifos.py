@@ -200,16 +200,18 @@ class AsyncTurn(Acquirable):
         """Join the queue and wait for the turn. If it does not come in time, leave the queue."""
         until_ms = self._connection.clock() + wait_ms
         request = operations.join_fifo(self.name, note=self._note)
+        timeout_ms = self._connection.timeout_until(until_ms)
         # An unknown ticket would block the queue when its turn came.
         ticket = request.decode(
-            await self._connection.call_or_undo(request, self._leave_unknown)
+            await self._connection.call_or_undo(request, self._leave_unknown, timeout_ms=timeout_ms)
         ).ticket
         self._first_ticket = self._first_ticket or ticket
         waiter = _Waiter(self._connection, self.name, ticket)
         try:
             self._connection.ensure_open()
+            left_ms = max(0, until_ms - self._connection.clock())
             # Repeating the request returns the same turn.
-            accept = operations.await_turn(self.name, ticket, wait_ms=wait_ms).without_key()
+            accept = operations.await_turn(self.name, ticket, wait_ms=left_ms).without_key()
             token = (await self._connection.send(accept)).token
             # The turn has started at an unknown time while the client waited.
             timeout_ms = self._connection.timeout_until(until_ms)

@@ -335,6 +335,15 @@ def waits_for_a_lock_in_an_outage(url):
 
 
 @job
+def leaves_a_lock(how):
+    with coterie.Client() as client, client.session(ttl="1h") as session, session.lock("report"):
+        if how == "dies":
+            dies("SIGKILL")
+        signal.signal(signal.SIGUSR2, signal.SIG_IGN)
+        gated()
+
+
+@job
 def survives_a_lost_lock():
     with coterie.Client() as client:
         session = client.session(ttl="15s").open()

@@ -169,6 +169,8 @@ def test_the_loss_of_a_lock_interrupts_the_function_in_its_block(
     assert project.are_dead([child, *project.pids("subprocess")])
     assert (view.state, view.failures, view.last_error.type) == ("retrying", 1, "LockLost")
     assert 'lock "report"' in view.last_error.message
+    # Django finds the class of the error in the traceback.
+    assert view.traceback.startswith("coterie.errors.base.LockLost: ")
     assert project.until_free(project.put("healthy")).state == "done"
 
 
@@ -221,6 +223,20 @@ def test_a_function_outside_of_a_block_handles_the_loss_of_its_lock_itself(
     project.pids("lost", 1)
     project.open_gate()
     assert project.until_free(job).state == "done"
+
+
+@pytest.mark.parametrize("how", ["dies", "is stopped"])
+def test_a_job_is_free_only_when_the_locks_of_its_dead_child_are(
+    project: Project, coterie: VirtualCluster, how: str
+) -> None:
+    """Otherwise, a retry with `wait=0` would meet its own lock, and leave the work to a holder that is dead."""
+    job = project.put("leaves_a_lock", {"how": how})
+    worker = project.start("--grace", "0s", KILL_AFTER_MS="100")
+    if how == "is stopped":
+        project.pids("started", 1)
+        worker.terminate()
+    project.until_free(job)
+    assert not coterie.client().lock("report").show().holders
 
 
 @each_pool

@@ -19,6 +19,7 @@ from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import CancelScope, OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc.backoff import Backoff
+from coterie.client.rpc.function_call import current_call
 from coterie.client.rpc.requests import ApiRequest, Response, text_of
 from coterie.client.rpc.window import RELEASES_MAX
 from coterie.errors import (
@@ -284,6 +285,8 @@ class HeldBySession(Acquirable):
 
     async def _acquire_in(self, session: SessionLease, until_ms: int) -> NumberedHold:
         renewer = session.renewer
+        if (call := current_call()) is not None:
+            call.on_acquire(session)
         hold = self._nested_reader(session)
         try:
             with CancelScope(renewer):

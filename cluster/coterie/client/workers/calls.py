@@ -228,6 +228,9 @@ class FunctionCall:
     def save_result(self, result: object) -> None:
         """Do nothing. In a child process, this makes the job done even if the rest of the handler is killed."""
 
+    def on_acquire(self, _: object) -> None:
+        """Do nothing: the client of this session outlasts the function, and closes the session itself."""
+
     def on_block(self, _: Hold) -> None:
         """Do nothing: if the grant of a `with` block is lost, Python cannot stop the function's threads."""
 

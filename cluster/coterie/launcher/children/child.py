@@ -16,11 +16,12 @@ from contextvars import Context
 from itertools import count
 from types import FrameType
 from typing import Any
-from weakref import ref
+from weakref import WeakSet, ref
 
 import msgspec
 
 from coterie.client.leases.holds import Hold, lock_lost
+from coterie.client.leases.session import SessionLease
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import CALL
@@ -47,6 +48,7 @@ from coterie.launcher.children.messages import (
     Outcome,
     Question,
     Started,
+    UsesSession,
     WillCount,
     Work,
 )
@@ -191,6 +193,7 @@ class _Call:
         self._job, self._hold, self._send = job, hold, send
         self._pid, self._subprocess_usage = os.getpid(), _subprocess_usage()
         self._thread = threading.get_ident()
+        self._sessions: WeakSet[SessionLease] = WeakSet()
 
     def run(
         self, worker: AsyncWorker, wait: Callable[[Awaitable[object], Context], object]
@@ -223,13 +226,23 @@ class _Call:
         self._saved = outcome
         self._send(msgspec.structs.replace(outcome, is_provisional=True).encoded())
 
+    @property
+    def _is_current(self) -> bool:
+        """False in a fork of the function, and in a thread that it has left behind."""
+        return self._hold.grant is not None and os.getpid() == self._pid
+
+    def on_acquire(self, session: SessionLease) -> None:
+        """Report a session to the parent, which closes it if this process ends before the job is complete."""
+        if self._is_current and session not in self._sessions:
+            self._sessions.add(session)
+            self._send(UsesSession(secret=session.secret).encoded())
+
     def on_block(self, block: Hold) -> None:
         """Interrupt the function if the lock of a `with` block is lost. Another job may get that lock."""
         hold = self._hold
 
         def on_loss(loss: LockLost) -> None:
-            # A fork of the function, or a thread that it has left behind, must not interrupt another job.
-            if hold.grant is None or os.getpid() != self._pid:
+            if not self._is_current:
                 return
             # The function may wait for a thread or a subprocess, which no exception stops. If the lease has run out,
             # the cluster can grant the lock again after one margin, so the kill has to come before that.

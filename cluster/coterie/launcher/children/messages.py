@@ -2,7 +2,7 @@
 
 1. The child sends its version of Coterie, once. This is plain text, so that every version can read it.
 2. The parent sends `Work`, and the child responds with `Started`.
-3. The child sends any number of `Question`s, and waits for the `Answer` to each. It may also send `LostInBlock`.
+3. The child sends any number of `Question`s, and waits for the `Answer` to each. It may also send `UsesSession` and `LostInBlock`.
 4. The child sends an `Outcome`, which a provisional one may precede. It then waits for the next `Work`.
 """
 
@@ -64,6 +64,12 @@ class Work(Message):
 
 class Started(Message):
     """The child has the job. If it dies before this message, the job is not the cause."""
+
+
+class UsesSession(Message):
+    """The function acquires a lock or another grant under the session with this secret."""
+
+    secret: str
 
 
 class LostInBlock(Message):
@@ -179,4 +185,6 @@ class Outcome(Message):
     is_last: bool = False
 
 
-FromChild: TypeAlias = Started | LostInBlock | GetStatus | Touch | End | WillCount | Outcome
+FromChild: TypeAlias = (
+    Started | UsesSession | LostInBlock | GetStatus | Touch | End | WillCount | Outcome
+)

@@ -3,7 +3,7 @@
 For the worker, a child is a coroutine function that always ends soon after its cancellation. So the rules for
 stops, time limits, cancels and losses are the usual ones (`client/workers/supervisor.py`). Two rules are added here:
 
-- A job that was not completed stays reserved until its interrupted or dead child has no process left.
+- A job that was not completed stays reserved until its interrupted or dead child has no process left, and its locks are free.
 - A child that was signalled gets no further job.
 """
 
@@ -14,6 +14,7 @@ import os
 import signal
 import socket
 import sys
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -22,9 +23,11 @@ from typing import Any
 import msgspec
 
 from coterie.api.limits import TRACEBACK_LENGTH_MAX
+from coterie.api.sessions import id_of
 from coterie.client.jobs import AsyncJob, end_job, reservation_of
 from coterie.client.leases.held import hold_of
 from coterie.client.leases.holds import Interruption
+from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import current_call
 from coterie.client.rpc.payloads import FunctionFailed, payload_in
@@ -32,7 +35,13 @@ from coterie.client.rpc.responses import JobMoved
 from coterie.client.workers.attempts import STOP_WAIT_S, will_count
 from coterie.client.workers.service import is_stopped
 from coterie.client.workers.supervisor import Phase, Supervisor
-from coterie.client.workers.worker import AsyncWorker, delegate_jobs, set_concurrency
+from coterie.client.workers.worker import (
+    AsyncWorker,
+    connection_of_worker,
+    delegate_jobs,
+    set_concurrency,
+)
+from coterie.errors import ClientClosed, CoterieError, LockLost
 from coterie.launcher.children.messages import (
     DUMP_STACKS,
     INTERRUPT,
@@ -48,6 +57,7 @@ from coterie.launcher.children.messages import (
     Started,
     Status,
     Touch,
+    UsesSession,
     WillCount,
     Work,
 )
@@ -60,10 +70,14 @@ KILL_AFTER_MS = 3_000
 DUMP_AFTER_MS = 2_500
 # How long an interrupted child still waits for its request to the cluster, as for `job.release()` in an outage.
 REQUEST_GRACE_S = 1.0
+# How long an interrupted job waits for the close of the sessions of its child.
+CLOSE_WAIT_S = 1.0
 # After this time, the log reports a child that is not ready yet.
 SLOW_START_S = 60.0
 # Far more than a result or a traceback needs as JSON.
 MESSAGE_BYTES_MAX = 1 << 20
+# A function may open one session after the other. Only the latest ones can still be open.
+SESSIONS_MAX = 100
 NEVER = sys.maxsize
 
 _DECODER: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)
@@ -210,6 +224,8 @@ class _Child:
     def __init__(self, worker: AsyncWorker, folder: Path):
         self._worker = worker
         self._changed = asyncio.Event()
+        # The secrets of the sessions that the current job has used.
+        self._sessions: deque[str] = deque(maxlen=SESSIONS_MAX)
         self._socket, theirs = socket.socketpair()
         # The application may have called `socket.setdefaulttimeout`.
         theirs.settimeout(None)
@@ -311,6 +327,7 @@ class _Child:
         """Pass a job to the child, and end as a handler would: return its result, or raise its error."""
         self._job, self._has_started, self._outcome, self._deferred_end = job, False, None, None
         self._lock_loss = None
+        self._sessions.clear()
         try:
             # First, so that the guard knows the lease even if this process freezes now.
             self._guarded.update_deadlines()
@@ -331,6 +348,8 @@ class _Child:
                 await self._until(lambda: self._ending is not None)
             # In an outage, the report of the outcome can take much longer than the function.
             current_call().stop_clock()
+            if self._ending is not None and self._sessions:
+                await self._close_sessions(job)
             await self._end_incomplete(job)
             return None
         finally:
@@ -347,6 +366,28 @@ class _Child:
                 await self._changed.wait()
             except asyncio.CancelledError:
                 self.stop()
+
+    async def _close_sessions(self, job: AsyncJob) -> None:
+        """Free the locks of a child that has ended, before its job can run again.
+
+        Otherwise, they would last until their TTL. A retry with `wait=0` would then take its own old lock for that of
+        another process, and skip the work.
+        """
+        connection = connection_of_worker(self._worker)
+
+        async def close(secret: str) -> None:
+            request = operations.close_session(id_of(secret), session=secret)
+            # It may have ended already, or belong to another cluster.
+            with suppress(CoterieError, ClientClosed):
+                await connection.persist(request, connection.replacements)
+
+        closing = [connection.until_closed(close(each)) for each in self._sessions]
+        # In an outage, a stop or another interruption must not wait. The requests then continue in the background.
+        with suppress(asyncio.CancelledError):
+            if hold_of(job).interruption is None:
+                await asyncio.wait(closing)
+        with suppress(asyncio.CancelledError):
+            await asyncio.wait(closing, timeout=CLOSE_WAIT_S)
 
     async def _end_incomplete(self, job: AsyncJob) -> None:
         """Handle an attempt that is not complete. The worker ends the job, unless this method has.
@@ -366,7 +407,8 @@ class _Child:
             await job.fail(error=error)
         elif self._lock_loss is not None:
             # A function that blocks the renewals loses its lock each time. Without a failure, it would run forever.
-            raise FunctionFailed("LockLost", self._lock_loss.why)
+            why = self._lock_loss.why
+            raise FunctionFailed("LockLost", why, f"{LockLost.__module__}.LockLost: {why}\n")
         elif outcome is not None:
             hold.has_warned = True
         elif self._was_stopped_by_guard:
@@ -415,6 +457,8 @@ class _Child:
     async def _handle(self, job: AsyncJob, message: FromChild) -> None:
         if isinstance(message, Started):
             self._has_started = True
+        elif isinstance(message, UsesSession):
+            self._sessions.append(message.secret)
         elif isinstance(message, LostInBlock):
             if self._interruption_of(job) is None:
                 self._lock_loss = Interruption("loss", message.detail)
