@@ -270,13 +270,13 @@ async def test_an_active_shopper_stays_until_the_maximum(start: Start) -> None:
     url = f"wss://127.0.0.1:{sale.proxy.tls_port}/"
 
     async def is_over() -> bool:
-        elapsed_ms = wall_ms() - began_ms
         # If this machine stalls, the shopper must not seem idle.
         sale.node.advance(min(max(0, wall_ms() - sale.node.wall_ms()), 500))
         got = await visitor.ask("POST /a", "seat=7")
         tokens.add(visitor.jar[PASS])
         if got.status != "shop":
-            assert elapsed_ms >= 9_000
+            # A slow request may have begun long before the proxy refused it, so read the clock afterwards.
+            assert wall_ms() - began_ms >= 9_000
             return True
         assert got.text == "POST /a 6"
         sale.node.advance(min(max(0, wall_ms() - sale.node.wall_ms()), 500))
