@@ -338,9 +338,24 @@ def waits_for_a_lock_in_an_outage(url):
 def leaves_a_lock(how):
     with coterie.Client() as client, client.session(ttl="1h") as session, session.lock("report"):
         if how == "dies":
+            for _ in range(150):
+                with client.session() as inner, inner.lock("row"):
+                    pass
             dies("SIGKILL")
         signal.signal(signal.SIGUSR2, signal.SIG_IGN)
         gated()
+
+
+@job
+async def raises_under_a_lock(url):
+    async with (
+        coterie.AsyncClient(url) as client,
+        client.session(ttl="1h") as session,
+        session.lock("report"),
+    ):
+        note("started")
+        await asyncio.to_thread(wait_for, "gate")
+        raise KeyError("bolts")
 
 
 @job

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
 import socket
@@ -10,6 +11,7 @@ import pytest
 
 from coterie.client.rpc import operations
 from coterie.testing import VirtualCluster
+from tests.client.network import Proxy
 from tests.django.working import until
 from tests.launcher.children.project import Project, each_pool, only_django, send
 from tests.polling import DEADLINE_S
@@ -237,6 +239,24 @@ def test_a_job_is_free_only_when_the_locks_of_its_dead_child_are(
         worker.terminate()
     project.until_free(job)
     assert not coterie.client().lock("report").show().holders
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+async def test_the_locks_of_a_function_that_raises_are_free_before_its_job_is(
+    project: Project, coterie: VirtualCluster, is_cut_off: bool
+) -> None:
+    """If its client is cut off, neither the release nor the close arrives. Only then does that cost its child."""
+    async with Proxy(coterie.url.removeprefix("http://")) as proxy:
+        job = project.put("raises_under_a_lock", {"url": proxy.endpoint})
+        project.start("--concurrency", "1")
+        [child] = await asyncio.to_thread(project.pids, "started", 1)
+        if is_cut_off:
+            await proxy.__aexit__(None, None, None)
+        project.open_gate()
+        view = await asyncio.to_thread(project.until_free, job)
+    assert view.last_error.type == "KeyError"
+    assert not coterie.client().lock("report").show().holders
+    assert project.are_dead([child]) == is_cut_off
 
 
 @each_pool

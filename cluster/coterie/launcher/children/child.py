@@ -16,7 +16,7 @@ from contextvars import Context
 from itertools import count
 from types import FrameType
 from typing import Any
-from weakref import WeakSet, ref
+from weakref import ref
 
 import msgspec
 
@@ -113,13 +113,16 @@ class Child:
         hold = self._hold = ChildHold(work, self._ask)
         hold.is_signalled |= self._is_signalled
         self._send(_STARTED)
-        outcome = _Call(ChildJob(work, hold), hold, self._send).run(self._worker, self._await_job)
+        call = _Call(ChildJob(work, hold), hold, self._send)
+        outcome = call.run(self._worker, self._await_job)
         self._reset_signals()
         # Threads that the function has left behind must not take the messages about the next job.
         with self._asking:
             self._hold = None
             hold.end()
-        outcome.is_last = self._is_ending
+        # The function may have raised an error in an outage, and closed its client without a response. Its retry must
+        # not meet its locks, and the parent can only free them when no thread of this process can use them.
+        outcome.is_last = self._is_ending or (not outcome.is_complete and call.may_have_grants)
         self._send(outcome.encoded())
 
     def _await_job(self, awaitable: Awaitable[object], context: Context) -> object:
@@ -193,7 +196,7 @@ class _Call:
         self._job, self._hold, self._send = job, hold, send
         self._pid, self._subprocess_usage = os.getpid(), _subprocess_usage()
         self._thread = threading.get_ident()
-        self._sessions: WeakSet[SessionLease] = WeakSet()
+        self._sessions: set[SessionLease] = set()
 
     def run(
         self, worker: AsyncWorker, wait: Callable[[Awaitable[object], Context], object]
@@ -234,8 +237,16 @@ class _Call:
     def on_acquire(self, session: SessionLease) -> None:
         """Report a session to the parent, which closes it if this process ends before the job is complete."""
         if self._is_current and session not in self._sessions:
-            self._sessions.add(session)
-            self._send(UsesSession(secret=session.secret).encoded())
+            # A function may open thousands of sessions, one after the other.
+            ended = {each for each in self._sessions if each.has_ended}
+            self._sessions = (self._sessions - ended) | {session}
+            secrets = [each.secret for each in ended]
+            self._send(UsesSession(secret=session.secret, ended=secrets).encoded())
+
+    @property
+    def may_have_grants(self) -> bool:
+        """Whether the cluster may still have a lock or another grant of the function."""
+        return any(each.may_have_grants for each in self._sessions)
 
     def on_block(self, block: Hold) -> None:
         """Interrupt the function if the lock of a `with` block is lost. Another job may get that lock."""

@@ -67,9 +67,15 @@ class Started(Message):
 
 
 class UsesSession(Message):
-    """The function acquires a lock or another grant under the session with this secret."""
+    """The function acquires a lock or another grant under a session.
+
+    Attributes:
+        secret: the secret of that session.
+        ended: the secrets of its earlier sessions that have ended since the last such message.
+    """
 
     secret: str
+    ended: list[str]
 
 
 class LostInBlock(Message):

@@ -14,7 +14,6 @@ import os
 import signal
 import socket
 import sys
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -76,8 +75,6 @@ CLOSE_WAIT_S = 1.0
 SLOW_START_S = 60.0
 # Far more than a result or a traceback needs as JSON.
 MESSAGE_BYTES_MAX = 1 << 20
-# A function may open one session after the other. Only the latest ones can still be open.
-SESSIONS_MAX = 100
 NEVER = sys.maxsize
 
 _DECODER: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)
@@ -225,7 +222,7 @@ class _Child:
         self._worker = worker
         self._changed = asyncio.Event()
         # The secrets of the sessions that the current job has used.
-        self._sessions: deque[str] = deque(maxlen=SESSIONS_MAX)
+        self._sessions: set[str] = set()
         self._socket, theirs = socket.socketpair()
         # The application may have called `socket.setdefaulttimeout`.
         theirs.settimeout(None)
@@ -458,7 +455,8 @@ class _Child:
         if isinstance(message, Started):
             self._has_started = True
         elif isinstance(message, UsesSession):
-            self._sessions.append(message.secret)
+            self._sessions.difference_update(message.ended)
+            self._sessions.add(message.secret)
         elif isinstance(message, LostInBlock):
             if self._interruption_of(job) is None:
                 self._lock_loss = Interruption("loss", message.detail)
