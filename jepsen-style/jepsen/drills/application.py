@@ -30,6 +30,7 @@ SCHEDULED: Final = ("digests", "reports")
 WORK: Final = (*MAIL, "orders", "reports", "election", "locks", "devices", "visitors")
 
 _JOB_S_MAX: Final = 20
+_KILLER_S: Final = 10
 """A job lasts one period, but less than the grace period of a stop and the interval of the schedules."""
 
 _LEADER_STEP_S_MAX: Final = 5
@@ -183,6 +184,9 @@ class Application:
             await asyncio.sleep(1)
 
     async def _handle(self, die: Callable[[], None], job: AsyncJob) -> None:
+        if job.name == "killer":
+            # If it killed its worker at once, it could always be the only job there, and never become a suspect.
+            await asyncio.sleep(_KILLER_S)
         if job.name == "killer" or self.is_crashing:
             die()
             await asyncio.Future()
