@@ -30,8 +30,10 @@ SCHEDULED: Final = ("digests", "reports")
 WORK: Final = (*MAIL, "orders", "reports", "election", "locks", "devices", "visitors")
 
 _JOB_S_MAX: Final = 20
-_KILLER_S: Final = 10
 """A job lasts one period, but less than the grace period of a stop and the interval of the schedules."""
+
+_KILLER_S: Final = 10
+"""How long the killer job runs before its worker dies."""
 
 _LEADER_STEP_S_MAX: Final = 5
 """A new leader begins its step again, so a long one would count as a gap."""

@@ -11,6 +11,7 @@ from aiohttp import web
 
 from coterie import AsyncClient, LockLost, Request
 from coterie.client.aio import connection_of
+from coterie.client.leases.held import hold_of
 from coterie.client.rpc import polls
 from coterie.errors import Occupied, Refused, Timeout
 from coterie.testing import VirtualCluster
@@ -297,6 +298,24 @@ async def test_an_unconfirmed_delay_is_an_error(node: ProxiedNode, far: AsyncCli
     lock = far.lock("x")
     await lock.acquire()
     node.gate, connection_of(far).timeout_ms = fail, 100
+    with pytest.raises(Timeout, match="after"):
+        await lock.release(after="1m")
+    node.gate = None
+
+
+async def test_a_delay_is_not_confirmed_by_the_loss_of_its_session(
+    node: ProxiedNode, far: AsyncClient
+) -> None:
+    """In an outage, the client gives its session up before the timeout of the release, which ends that request."""
+    lock = await far.lock("x").acquire()
+
+    async def fail(path: str) -> web.Response | None:
+        if not path.endswith("/release"):
+            return None
+        hold_of(lock).renewer.lose("it was not renewed")
+        return problem("no_leader")
+
+    node.gate = fail
     with pytest.raises(Timeout, match="after"):
         await lock.release(after="1m")
     node.gate = None

@@ -103,11 +103,13 @@ class NumberedHold(Hold):
         is_delayed = self.kept_until_ms and self.kept_until_ms > connection.clock()
         limit_ms = connection.timeout_ms if is_delayed else RELEASE_TIMEOUT_MS
         await connection.wait(releasing, limit_ms / 1_000)
-        if is_delayed and not releasing.done():
+        # The loss or the close of the session ends the release without a response.
+        outcome = releasing.result() if releasing.done() and not releasing.cancelled() else None
+        if is_delayed and outcome is None:
             raise Timeout(
                 f'lock "{self.name}": no response to the release with after; it may be free earlier'
             )
-        return releasing.result() if releasing.done() and not releasing.cancelled() else None
+        return outcome
 
     def start_release(self, after_ms: int = 0) -> asyncio.Task[Response | Refused | None] | None:
         """End the hold in the background, unless a nested reader has the same number."""
