@@ -3,7 +3,8 @@
 For the worker, a child is a coroutine function that always ends soon after its cancellation. So the rules for
 stops, time limits, cancels and losses are the usual ones (`client/workers/supervisor.py`). Two rules are added here:
 
-- A job that was not completed stays reserved until its interrupted or dead child has no process left, and its locks are free.
+- A job that was not completed stays reserved until its interrupted or dead child has no process left, and its
+  sessions are closed. If the job itself was interrupted, it waits only `CLOSE_WAIT_S` for that close.
 - A child that was signalled gets no further job.
 """
 
