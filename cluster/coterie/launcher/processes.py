@@ -177,7 +177,7 @@ class Guarded:
     async def _next_line(self, reader: asyncio.StreamReader) -> bytes:
         """Return the next message of the guard, or b"" if it has ended; update the deadlines."""
         while True:
-            self._send_deadlines(self._deadlines())
+            self.send_deadlines()
             try:
                 async with asyncio.timeout(UPDATE_EVERY_S):
                     return await reader.readline()
@@ -190,10 +190,11 @@ class Guarded:
         """Send the deadlines to the guard if one has become earlier. Later ones are sent at the next regular update."""
         deadlines, sent = self._deadlines(), self._sent_deadlines
         if sent is not None and (deadlines[0] < sent[0] or deadlines[1] < sent[1]):
-            self._send_deadlines(deadlines)
+            self.send_deadlines()
 
-    def _send_deadlines(self, deadlines: Deadlines) -> None:
-        if deadlines != self._sent_deadlines:
+    def send_deadlines(self) -> None:
+        """Send the deadlines to the guard now, if they have changed."""
+        if (deadlines := self._deadlines()) != self._sent_deadlines:
             self._sent_deadlines = deadlines
             self._send(until=deadlines)
 

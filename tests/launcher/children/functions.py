@@ -16,6 +16,7 @@ import subprocess
 import threading
 import time
 from concurrent import futures
+from contextlib import suppress
 from contextvars import ContextVar
 from decimal import Decimal
 from functools import partial, wraps
@@ -308,6 +309,49 @@ async def holds_a_lock_for_a_thread(ttl):
             # A real wait, which a second cancellation would end.
             await asyncio.sleep(0.2)
             note("cleaned up")
+
+
+@job
+async def blocks_its_loop_under_a_lock():
+    async with (
+        coterie.AsyncClient() as client,
+        client.session(ttl="1h") as lasting,
+        lasting.lock("other"),
+        client.session(ttl="4s") as session,
+        session.lock("report"),
+    ):
+        gated()
+
+
+@job
+def holds_the_gil_under_a_lock():
+    with coterie.Client() as client, client.session(ttl="4s") as session, session.lock("report"):
+        note("started")
+        holds_the_gil_for(600)
+
+
+@job
+def outlasts_a_lease(how):
+    """Work for longer than the TTL of a lock: under that lock, or after its block."""
+    with coterie.Client() as client:
+        session = client.session(ttl="8s").open()
+        with suppress(coterie.LockLost), session.lock(how) as lock:
+            if how == "renews":
+                time.sleep(9)
+                return
+            if how == "releases":
+                lock.release()
+                holds_the_gil_for(9)
+                return
+            if how == "closes":
+                client.close()
+        holds_the_gil_for(9)
+
+
+@job
+def holds_a_lock_after_its_job():
+    current_job().done()
+    holds_a_lock(is_deaf=False)
 
 
 @job

@@ -13,7 +13,7 @@ from coterie.client.rpc import operations
 from coterie.testing import VirtualCluster
 from tests.client.network import Proxy
 from tests.django.working import until
-from tests.launcher.children.project import Project, each_pool, only_django, send
+from tests.launcher.children.project import Project, each_pool, only_app, only_django, send
 from tests.polling import DEADLINE_S
 
 # The outcome.
@@ -187,6 +187,45 @@ def test_a_thread_of_a_coroutine_is_killed_before_the_lost_lock_can_be_granted_a
     view = project.until_free(job)
     assert project.are_dead([child])
     assert (view.state, view.failures, view.last_error.type) == ("retrying", 1, "LockLost")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", ["blocks_its_loop_under_a_lock", "holds_the_gil_under_a_lock"])
+def test_a_function_that_blocks_the_renewals_of_its_lock_is_killed(
+    project: Project, name: str
+) -> None:
+    """Its process cannot notice the loss, and would work beside the next holder."""
+    job = project.put(name)
+    project.start()
+    [child] = project.pids("started", 1)
+    view = project.until_free(job)
+    assert project.are_dead([child])
+    assert (view.state, view.failures, view.last_error.type) == ("retrying", 1, "LockLost")
+    assert 'lock "report"' in view.last_error.message
+    assert "blocked" in view.last_error.message
+    assert "did not end after its interruption" not in project.log
+
+
+@only_app
+@pytest.mark.long
+def test_only_a_lock_in_use_has_to_be_renewed(project: Project) -> None:
+    cases = "renews", "leaves", "releases", "closes"
+    jobs = [project.put("outlasts_a_lease", {"how": each}) for each in cases]
+    project.burst("--concurrency", "4")
+    assert [project.tube.job(each).state for each in jobs] == ["done"] * 4
+
+
+@only_app
+def test_the_loss_of_a_lock_interrupts_a_function_that_has_finished_its_job(
+    project: Project, coterie: VirtualCluster
+) -> None:
+    job = project.put("holds_a_lock_after_its_job")
+    project.start(KILL_AFTER_MS="500")
+    [child] = project.pids("started", 1)
+    take_lock_away(coterie, "revocation")
+    until(lambda: project.are_dead([child]))
+    assert project.tube.job(job).state == "done"
+    assert project.until_free(project.put("healthy")).state == "done"
 
 
 def test_the_loss_of_a_lock_cancels_a_coroutine_only_once(

@@ -7,6 +7,7 @@ The *parent* is the worker's command. It reserves, renews and ends the jobs, and
 A *child* repeats the parent's command line, so it imports the application itself, and inherits no connection or
 lock. It runs one job after the other in its main thread (`child.py`), and asks the parent about its job (`job.py`).
 Its *guard* (`launcher/guard.py`) stops it before the lease ends, also if the parent is dead or frozen.
+The child itself renews the locks of a function, and reports their deadlines for the guard (`grants.py`).
 
 Only this module can be imported on Windows.
 """

@@ -22,7 +22,6 @@ import msgspec
 
 from coterie.client.leases.holds import Hold, lock_lost
 from coterie.client.leases.session import SessionLease
-from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import CALL
 from coterie.client.rpc.payloads import failure_of, result_of, traceback_of
@@ -37,6 +36,7 @@ from coterie.client.workers.interruptions import interrupt_function
 from coterie.client.workers.signals import on_signals, remove_handlers
 from coterie.client.workers.worker import AsyncWorker, handler_for
 from coterie.errors import LockLost
+from coterie.launcher.children.grants import Grants
 from coterie.launcher.children.job import ChildHold, ChildJob
 from coterie.launcher.children.messages import (
     DUMP_STACKS,
@@ -44,11 +44,9 @@ from coterie.launcher.children.messages import (
     STACKS_VARIABLE,
     Answer,
     Failure,
-    LostInBlock,
     Outcome,
     Question,
     Started,
-    UsesSession,
     WillCount,
     Work,
 )
@@ -74,6 +72,8 @@ class Child:
         self._runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         self._has_loop = False
         self._asking, self._numbers = threading.Lock(), count(1)
+        # The thread of a client reports its renewals, and must not write into the middle of a large result.
+        self._sending = threading.RLock()
         self._hold: ChildHold | None = None
         self._is_signalled = self._has_stray_tasks = False
 
@@ -113,8 +113,9 @@ class Child:
         hold = self._hold = ChildHold(work, self._ask)
         hold.is_signalled |= self._is_signalled
         self._send(_STARTED)
-        call = _Call(ChildJob(work, hold), hold, self._send)
-        outcome = call.run(self._worker, self._await_job)
+        with closing(Grants(hold, self._send)) as grants:
+            call = _Call(ChildJob(work, hold), hold, grants, self._send)
+            outcome = call.run(self._worker, self._await_job)
         self._reset_signals()
         # Threads that the function has left behind must not take the messages about the next job.
         with self._asking:
@@ -122,7 +123,7 @@ class Child:
             hold.end()
         # The function may have raised an error in an outage, and closed its client without a response. Its retry must
         # not meet its locks, and the parent can only free them when no thread of this process can use them.
-        outcome.is_last = self._is_ending or (not outcome.is_complete and call.may_have_grants)
+        outcome.is_last = self._is_ending or (not outcome.is_complete and grants.may_remain)
         self._send(outcome.encoded())
 
     def _await_job(self, awaitable: Awaitable[object], context: Context) -> object:
@@ -171,7 +172,7 @@ class Child:
 
     def _send(self, data: bytes) -> None:
         # If the parent is dead, the guard ends this process.
-        with suppress(ConnectionError):
+        with self._sending, suppress(ConnectionError):
             self._socket.sendall(data)
 
     def _receive(self) -> bytes:
@@ -192,11 +193,11 @@ class _Call:
     give_up: GiveUp | None = None
     _saved: Outcome | None = None
 
-    def __init__(self, job: ChildJob, hold: ChildHold, send: Callable[[bytes], None]):
-        self._job, self._hold, self._send = job, hold, send
+    def __init__(
+        self, job: ChildJob, hold: ChildHold, grants: Grants, send: Callable[[bytes], None]
+    ):
+        self._job, self._hold, self._grants, self._send = job, hold, grants, send
         self._pid, self._subprocess_usage = os.getpid(), _subprocess_usage()
-        self._thread = threading.get_ident()
-        self._sessions: set[SessionLease] = set()
 
     def run(
         self, worker: AsyncWorker, wait: Callable[[Awaitable[object], Context], object]
@@ -229,45 +230,13 @@ class _Call:
         self._saved = outcome
         self._send(msgspec.structs.replace(outcome, is_provisional=True).encoded())
 
-    @property
-    def _is_current(self) -> bool:
-        """False in a fork of the function, and in a thread that it has left behind."""
-        return self._hold.grant is not None and os.getpid() == self._pid
-
     def on_acquire(self, session: SessionLease) -> None:
-        """Report a session to the parent, which closes it if this process ends before the job is complete."""
-        if self._is_current and session not in self._sessions:
-            # A function may open thousands of sessions, one after the other.
-            ended = {each for each in self._sessions if each.has_ended}
-            self._sessions = (self._sessions - ended) | {session}
-            secrets = [each.secret for each in ended]
-            self._send(UsesSession(secret=session.secret, ended=secrets).encoded())
-
-    @property
-    def may_have_grants(self) -> bool:
-        """Whether the cluster may still have a lock or another grant of the function."""
-        return any(each.may_have_grants for each in self._sessions)
+        """Follow the session of a lock or another grant that the function acquires."""
+        self._grants.add_session(session)
 
     def on_block(self, block: Hold) -> None:
-        """Interrupt the function if the lock of a `with` block is lost. Another job may get that lock."""
-        hold = self._hold
-
-        def on_loss(loss: LockLost) -> None:
-            if not self._is_current:
-                return
-            # The function may wait for a thread or a subprocess, which no exception stops. If the lease has run out,
-            # the cluster can grant the lock again after one margin, so the kill has to come before that.
-            kill_at_ms = now_ms() + block.lease.margin_ms // 2
-            self._send(LostInBlock(detail=loss.detail, kill_at_ms=kill_at_ms).encoded())
-            # The function may have found the loss itself, and return before the signal of the guard arrives.
-            if threading.get_ident() != self._thread:
-                signal.pthread_kill(self._thread, INTERRUPT)
-            elif hold.raise_in_function is not None:
-                # This is an `async with` block, which cancels its task. A second cancellation would end the clean-up.
-                hold.is_signalled = hold.has_warned = True
-                hold.raise_in_function = None
-
-        block.watch_block(on_loss)
+        """Follow a grant whose `with` block the function enters."""
+        self._grants.add_block(block)
 
     def on_cancelled_wait(self, _: object) -> None:
         """Do nothing: after an interruption, the job stays reserved until this process has ended with its threads."""

@@ -2,13 +2,14 @@
 
 1. The child sends its version of Coterie, once. This is plain text, so that every version can read it.
 2. The parent sends `Work`, and the child responds with `Started`.
-3. The child sends any number of `Question`s, and waits for the `Answer` to each. It may also send `UsesSession` and `LostInBlock`.
+3. The child sends any number of `Question`s, and waits for the `Answer` to each. It may also send `UsesSession`, `InBlock` and `LostInBlock`.
 4. The child sends an `Outcome`, which a provisional one may precede. It then waits for the next `Work`.
 """
 
 from __future__ import annotations
 
 import signal
+import sys
 from typing import Any, TypeAlias
 
 import msgspec
@@ -23,6 +24,8 @@ INTERRUPT = signal.SIGUSR2
 # Lets a child write the stacks of its threads into a pipe, whose descriptor is in this variable of its environment.
 DUMP_STACKS = signal.SIGQUIT
 STACKS_VARIABLE = "COTERIE_WORKER_STACKS"
+# A deadline that does not come.
+NEVER = sys.maxsize
 
 
 class Message(msgspec.Struct, tag=True):
@@ -76,6 +79,20 @@ class UsesSession(Message):
 
     secret: str
     ended: list[str]
+
+
+class InBlock(Message):
+    """The function is in the `with` blocks of locks or other grants. This is about the one whose lease ends first.
+
+    The child sends it again after each renewal, and with the defaults when the function has left all blocks.
+
+    Attributes:
+        detail: the message of its `LockLost`, for the case that no renewal follows.
+        kill_at_ms: when the processes of the child have to be killed in that case.
+    """
+
+    detail: str = ""
+    kill_at_ms: int = NEVER
 
 
 class LostInBlock(Message):
@@ -192,5 +209,5 @@ class Outcome(Message):
 
 
 FromChild: TypeAlias = (
-    Started | UsesSession | LostInBlock | GetStatus | Touch | End | WillCount | Outcome
+    Started | UsesSession | InBlock | LostInBlock | GetStatus | Touch | End | WillCount | Outcome
 )

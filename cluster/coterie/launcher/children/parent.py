@@ -14,7 +14,6 @@ import asyncio
 import os
 import signal
 import socket
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -28,6 +27,7 @@ from coterie.client.jobs import AsyncJob, end_job, reservation_of
 from coterie.client.leases.held import hold_of
 from coterie.client.leases.holds import Interruption
 from coterie.client.rpc import operations
+from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import current_call
 from coterie.client.rpc.payloads import FunctionFailed, payload_in
@@ -45,10 +45,12 @@ from coterie.errors import ClientClosed, CoterieError, LockLost
 from coterie.launcher.children.messages import (
     DUMP_STACKS,
     INTERRUPT,
+    NEVER,
     STACKS_VARIABLE,
     Answer,
     End,
     FromChild,
+    InBlock,
     LostInBlock,
     Message,
     Outcome,
@@ -76,7 +78,6 @@ CLOSE_WAIT_S = 1.0
 SLOW_START_S = 60.0
 # Far more than a result or a traceback needs as JSON.
 MESSAGE_BYTES_MAX = 1 << 20
-NEVER = sys.maxsize
 
 _DECODER: msgspec.json.Decoder[FromChild] = msgspec.json.Decoder(FromChild)
 
@@ -214,6 +215,7 @@ class _Child:
     _has_started = False
     _outcome: Outcome | None = None
     _deferred_end: End | None = None
+    _block = InBlock()
     # Set if the loss of a lock has interrupted the function. The worker still has the job, and sees an ordinary failure.
     _lock_loss: Interruption | None = None
     # The time limit of the question that is being answered.
@@ -317,7 +319,8 @@ class _Child:
             kill_at_ms = hold.lease.lost_at_ms
             # As late as possible, because a renewal may still succeed.
             signal_at_ms = max(hold.lease.grace_at_ms, kill_at_ms - KILL_AFTER_MS)
-        return 0 if self._is_stopped else signal_at_ms, min(kill_at_ms, self._kill_at_ms)
+        kill_at_ms = min(kill_at_ms, self._kill_at_ms, self._block.kill_at_ms)
+        return 0 if self._is_stopped else signal_at_ms, kill_at_ms
 
     # A job.
 
@@ -333,11 +336,7 @@ class _Child:
             self._send(Work(reservation=reservation, body=body, status=self._status_of(job)))
             await self._until(lambda: self._has_finished or self._ending is not None)
             if self._has_started and not self._has_finished and self._was_stopped_by_guard:
-                text = "%s did not end after its interruption, so its process was killed"
-                if self._stacks:
-                    # As an argument, the stacks would become one line.
-                    text += f". It was here:\n{self._stacks.rstrip()}".replace("%", "%%")
-                LOG.warning(text, job)
+                self._note_kill(job)
             elif self._outcome is not None and self._outcome.is_provisional:
                 LOG.error("%s has ended, but then its process %s", job, self._ending)
             if self._outcome is not None and self._outcome.is_complete and not self._deferred_end:
@@ -364,6 +363,18 @@ class _Child:
                 await self._changed.wait()
             except asyncio.CancelledError:
                 self.stop()
+
+    def _note_kill(self, job: AsyncJob) -> None:
+        """Find out why the guard has killed the child, and log it."""
+        if self._interruption_of(job) is None and now_ms() >= self._block.kill_at_ms:
+            self._lock_loss = Interruption("loss", self._block.detail)
+            LOG.warning("%s has not renewed a lease in time, so its process was killed", job)
+            return
+        text = "%s did not end after its interruption, so its process was killed"
+        if self._stacks:
+            # As an argument, the stacks would become one line.
+            text += f". It was here:\n{self._stacks.rstrip()}".replace("%", "%%")
+        LOG.warning(text, job)
 
     async def _close_sessions(self, job: AsyncJob) -> None:
         """Free the locks of a child that has ended, before its job can run again.
@@ -458,6 +469,10 @@ class _Child:
         elif isinstance(message, UsesSession):
             self._sessions.difference_update(message.ended)
             self._sessions.add(message.secret)
+        elif isinstance(message, InBlock):
+            self._block = message
+            # A short lease could end before the next regular update.
+            self._guarded.send_deadlines()
         elif isinstance(message, LostInBlock):
             if self._interruption_of(job) is None:
                 self._lock_loss = Interruption("loss", message.detail)
