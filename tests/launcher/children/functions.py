@@ -391,7 +391,23 @@ def leaves_a_lock(how):
 
 
 @job
-async def raises_under_a_lock(url):
+async def leaves_its_block_before_its_thread():
+    def work():
+        wait_for("gate")
+        note("finished")
+
+    async with coterie.AsyncClient() as client, client.session(ttl="1h") as session:
+        try:
+            async with session.lock("report"):
+                # In a thread, so that the interruption finds this coroutine waiting.
+                await asyncio.gather(asyncio.to_thread(work), asyncio.to_thread(note, "started"))
+        finally:
+            await client.close()
+            note("left")
+
+
+@job
+async def ends_under_a_lock(url, raises):
     async with (
         coterie.AsyncClient(url) as client,
         client.session(ttl="1h") as session,
@@ -399,7 +415,8 @@ async def raises_under_a_lock(url):
     ):
         note("started")
         await asyncio.to_thread(wait_for, "gate")
-        raise KeyError("bolts")
+        if raises:
+            raise KeyError("bolts")
 
 
 @job

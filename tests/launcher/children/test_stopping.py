@@ -280,20 +280,42 @@ def test_a_job_is_free_only_when_the_locks_of_its_dead_child_are(
     assert not coterie.client().lock("report").show().holders
 
 
+@pytest.mark.parametrize("how", ["stop", "revocation"])
+def test_an_interrupted_function_keeps_its_lock_until_its_threads_have_ended(
+    project: Project, coterie: VirtualCluster, how: str
+) -> None:
+    """A cancellation ends the block at once, but not the thread for which it has waited."""
+    job = project.put("leaves_its_block_before_its_thread")
+    worker = project.start("--grace", "0s")
+    [child] = project.pids("started", 1)
+    if how == "stop":
+        worker.terminate()
+    else:
+        take_lock_away(coterie, how)
+    project.pids("left", 1)
+    lock = coterie.client().lock("report")
+    assert lock.show().holders
+    project.open_gate()
+    project.until_free(job)
+    assert project.are_dead([child])
+    until(lambda: not lock.show().holders)
+
+
+@pytest.mark.parametrize("raises", [False, True])
 @pytest.mark.parametrize("is_cut_off", [False, True])
-async def test_the_locks_of_a_function_that_raises_are_free_before_its_job_is(
-    project: Project, coterie: VirtualCluster, is_cut_off: bool
+async def test_the_locks_of_a_function_are_free_before_its_job_is(
+    project: Project, coterie: VirtualCluster, is_cut_off: bool, raises: bool
 ) -> None:
     """If its client is cut off, neither the release nor the close arrives. Only then does that cost its child."""
     async with Proxy(coterie.url.removeprefix("http://")) as proxy:
-        job = project.put("raises_under_a_lock", {"url": proxy.endpoint})
+        job = project.put("ends_under_a_lock", {"url": proxy.endpoint, "raises": raises})
         project.start("--concurrency", "1")
         [child] = await asyncio.to_thread(project.pids, "started", 1)
         if is_cut_off:
             await proxy.__aexit__(None, None, None)
         project.open_gate()
         view = await asyncio.to_thread(project.until_free, job)
-    assert view.last_error.type == "KeyError"
+    assert view.last_error.type == "KeyError" if raises else view.state == "done"
     assert not coterie.client().lock("report").show().holders
     assert project.are_dead([child]) == is_cut_off
 

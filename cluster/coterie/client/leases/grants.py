@@ -53,6 +53,7 @@ class NumberedHold(Hold):
     """
 
     _may_exist = True
+    _is_left_to_session = False
 
     def __init__(
         self,
@@ -91,6 +92,14 @@ class NumberedHold(Hold):
             if not self.renewer.is_stopped:
                 self.session.unfinished.discard(self)
 
+    def leave_to_session(self) -> None:
+        """Send neither its release nor the close of its session, because its user may outlast its block.
+
+        Another process can close the session when that user has ended. A release with a delay is still sent.
+        """
+        self._is_left_to_session = True
+        self.session.unfinished.add(self)
+
     async def release_number(self, after_ms: int = 0) -> Response | Refused | None:
         """End the hold in any state; return the outcome if it arrives soon.
 
@@ -112,7 +121,7 @@ class NumberedHold(Hold):
         return outcome
 
     def start_release(self, after_ms: int = 0) -> asyncio.Task[Response | Refused | None] | None:
-        """End the hold in the background, unless a nested reader has the same number."""
+        """End the hold in the background, unless a nested reader has the same number, or it is left to its session."""
         session = self.session
         session.own_locks.discard(self)
         if after_ms or self.kept_until_ms:
@@ -120,7 +129,8 @@ class NumberedHold(Hold):
             after_ms = max(after_ms, self.kept_until_ms - now_ms)
             for each in cast("list[NumberedHold]", session.holds[self.number]):
                 each.kept_until_ms = now_ms + after_ms
-        if len(session.holds[self.number]) > 1 or not session.may_release:
+        is_kept = len(session.holds[self.number]) > 1 or (self._is_left_to_session and not after_ms)
+        if is_kept or not session.may_release:
             session.forget(self.number, self)
             return None
         send = self._send_release if len(session.holds) <= RELEASES_MAX else self._queue_release

@@ -121,9 +121,8 @@ class Child:
         with self._asking:
             self._hold = None
             hold.end()
-        # The function may have raised an error in an outage, and closed its client without a response. Its retry must
-        # not meet its locks, and the parent can only free them when no thread of this process can use them.
-        outcome.is_last = self._is_ending or (not outcome.is_complete and grants.may_remain)
+        # The parent can only free the locks of the function when no thread of this process can use them.
+        outcome.is_last = self._is_ending or grants.need_parent(is_complete=outcome.is_complete)
         self._send(outcome.encoded())
 
     def _await_job(self, awaitable: Awaitable[object], context: Context) -> object:

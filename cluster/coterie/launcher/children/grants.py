@@ -4,6 +4,9 @@ The child renews these grants itself. If one is lost inside its `with` block, th
 function can also stop the renewals: a coroutine may block its event loop, and a call in C may keep the GIL. The child
 then cannot notice the loss either. So the guard always knows when the first lease ends, and each renewal moves
 that deadline.
+
+An interrupted function leaves its blocks at once, but its threads and subprocesses may continue until they are killed.
+So these blocks release nothing. The parent closes their sessions when the child has no process left.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ import threading
 from collections.abc import Callable
 
 from coterie.api.schema.durations import roughly
+from coterie.client.leases.grants import NumberedHold
 from coterie.client.leases.holds import Hold, lock_lost
 from coterie.client.leases.renewer import LeaseRenewer
 from coterie.client.leases.session import SessionLease
@@ -38,7 +42,7 @@ class Grants:
         self._blocks: dict[LeaseRenewer, dict[Hold, None]] = {}
         # Each client has its own thread, and an old deadline must not overtake a new one.
         self._lock = threading.RLock()
-        self._is_closed = False
+        self._is_closed = self._has_loss = False
 
     def close(self) -> None:
         """Report nothing more: the threads and tasks that a function leaves behind must not affect the next job."""
@@ -55,7 +59,7 @@ class Grants:
     # Sessions.
 
     def add_session(self, session: SessionLease) -> None:
-        """Report a session to the parent, which closes it if this process ends before the job is complete."""
+        """Report a session to the parent, which closes it if this process ends before the job does."""
         if self._is_fork or session in self._sessions:
             return
         with self._lock:
@@ -66,10 +70,16 @@ class Grants:
                 secrets = [each.secret for each in ended]
                 self._send(UsesSession(secret=session.secret, ended=secrets).encoded())
 
-    @property
-    def may_remain(self) -> bool:
-        """Whether the cluster may still have a lock or another grant of the function."""
-        return any(each.may_have_grants for each in self._sessions)
+    def need_parent(self, *, is_complete: bool) -> bool:
+        """Return whether the cluster may still have grants of a function that has ended, which the parent must free.
+
+        A complete function may leave a lock with an open session on purpose. But if its client was closed in an outage,
+        nothing repeats that close. And a retry must not meet any lock of the attempt before it.
+        """
+        return any(
+            each.may_have_grants and (each.state == "free" or not is_complete)
+            for each in self._sessions
+        )
 
     # Blocks.
 
@@ -90,6 +100,9 @@ class Grants:
         if self._is_fork:
             return
         with self._lock:
+            # A turn has no session that the parent could close.
+            if (self._has_loss or self._job.is_signalled) and isinstance(hold, NumberedHold):
+                hold.leave_to_session()
             holds = self._blocks.get(hold.renewer, {})
             holds.pop(hold, None)
             if not holds:
@@ -104,6 +117,7 @@ class Grants:
         with self._lock:
             if self._is_closed:
                 return
+            self._has_loss = True
             # A revocation comes before the end of the lease.
             kill_at_ms = min(_kill_at_ms(hold), now_ms() + hold.lease.margin_ms // 2)
             self._send(LostInBlock(detail=hold.loss().detail, kill_at_ms=kill_at_ms).encoded())

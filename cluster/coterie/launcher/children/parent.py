@@ -5,6 +5,7 @@ stops, time limits, cancels and losses are the usual ones (`client/workers/super
 
 - A job that was not completed stays reserved until its interrupted or dead child has no process left, and its
   sessions are closed. If the job itself was interrupted, it waits only `CLOSE_WAIT_S` for that close.
+  A complete job waits in the same way if it has used a session, and its child ends.
 - A child that was signalled gets no further job.
 """
 
@@ -339,14 +340,16 @@ class _Child:
                 self._note_kill(job)
             elif self._outcome is not None and self._outcome.is_provisional:
                 LOG.error("%s has ended, but then its process %s", job, self._ending)
-            if self._outcome is not None and self._outcome.is_complete and not self._deferred_end:
-                return payload_in(self._outcome.result)
-            if not self.is_usable:
+            outcome = self._outcome
+            is_complete = outcome is not None and outcome.is_complete and not self._deferred_end
+            if not self.is_usable and (self._sessions or not is_complete):
                 await self._until(lambda: self._ending is not None)
             # In an outage, the report of the outcome can take much longer than the function.
             current_call().stop_clock()
             if self._ending is not None and self._sessions:
                 await self._close_sessions(job)
+            if outcome is not None and is_complete:
+                return payload_in(outcome.result)
             await self._end_incomplete(job)
             return None
         finally:
