@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -145,6 +146,20 @@ async def test_an_unreferenced_client_ends_its_thread(served: ServedNode) -> Non
     await in_thread(run)
     while client_threads():
         await asyncio.sleep(0.01)
+
+
+async def test_a_closed_client_leaves_no_memory_behind(served: ServedNode) -> None:
+    """A program may open one for each job. The loop still knows the result of its last call, which has the portal."""
+
+    def run() -> weakref.ref[object]:
+        with Client(served.endpoint) as client, client.lock("orders") as lock:
+            return weakref.ref(lock.lease)
+
+    lease = await in_thread(run)
+    # A finalizer can free further objects.
+    gc.collect()
+    gc.collect()
+    assert lease() is None
 
 
 async def test_a_closed_client_raises_an_error(served: ServedNode) -> None:

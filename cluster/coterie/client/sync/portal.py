@@ -397,9 +397,9 @@ class Portal:
         # By process id: a fork does not have the threads of its parent process.
         self._backgrounds: dict[int, _Background] = {}
         self._is_closed = False
-        end = weakref.finalize(self, _stop_all, self._backgrounds)
+        self._finalizer = weakref.finalize(self, _stop_all, self._backgrounds)
         # `_at_exit` ends all of them at the same time.
-        end.atexit = False
+        self._finalizer.atexit = False
 
     def run(
         self,
@@ -510,6 +510,9 @@ class Portal:
         if background is not None:
             background.stop()
             background.join()
+        # The loop may still know the result of a call, such as a lock, which refers to this portal. The finalizer would
+        # then keep them all alive, so use it up.
+        self._finalizer()
 
     def _background(self) -> _Background:
         if sys.is_finalizing():
