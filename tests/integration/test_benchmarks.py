@@ -178,7 +178,9 @@ def test_another_checkout_runs_its_own_sdks(tmp_path: Path) -> None:
 
     cells = list(workers.measure(tmp_path, seconds=0.01, rounds=1, beside=other, peers=[]))
 
-    assert [ratio.title for ratio in workers.ratios(cells)] == list(map(str, workers.ROWS))
+    # An earlier version may have no dates in `putMany`, so the benchmark does not compare that row.
+    compared = [str(row) for row in workers.ROWS if row.load.work != "dated put"]
+    assert [ratio.title for ratio in workers.ratios(cells)] == compared
     assert {"python", "go", "typescript"} <= {file.name for file in tmp_path.iterdir()}
 
 
