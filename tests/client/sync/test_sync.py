@@ -162,6 +162,26 @@ async def test_a_closed_client_leaves_no_memory_behind(served: ServedNode) -> No
     assert lease() is None
 
 
+def test_a_portal_ends_a_task_that_starts_during_its_close() -> None:
+    """Otherwise, Python would warn of a pending task, as for the release after a `with` statement."""
+    tasks: list[asyncio.Task[Any]] = []
+
+    async def start_another() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            tasks.append(asyncio.create_task(asyncio.Event().wait()))
+
+    async def start() -> None:
+        tasks.append(asyncio.create_task(start_another()))
+        await asyncio.sleep(0)
+
+    portal = Portal()
+    portal.run(start())
+    portal.close()
+    assert [each.cancelled() for each in tasks] == [True, True]
+
+
 async def test_a_closed_client_raises_an_error(served: ServedNode) -> None:
     """No coroutine is left that was never awaited."""
     client = Client(served.endpoint)

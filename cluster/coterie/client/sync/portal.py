@@ -304,12 +304,11 @@ class _Background:
                 with contextlib.suppress(Exception, SystemExit):
                     loop.run_until_complete(self._at_end())
         finally:
-            left = asyncio.all_tasks(loop)
-            for task in left:
-                task.cancel()
-            loop.run_until_complete(asyncio.gather(*left, return_exceptions=True))
+            _cancel_tasks(loop)
             loop.run_until_complete(loop.shutdown_asyncgens())
             loop.run_until_complete(loop.shutdown_default_executor())
+            # A sweep during these steps may have started to undo a call.
+            _cancel_tasks(loop)
             loop.close()
 
     def _refuse_new(self, error: Exception) -> None:
@@ -345,6 +344,14 @@ class _Background:
 
 
 _RUNNING: weakref.WeakSet[_Background] = weakref.WeakSet()
+
+
+def _cancel_tasks(loop: asyncio.AbstractEventLoop) -> None:
+    """End all tasks of a loop that is not running, also those that start in the meantime."""
+    while left := asyncio.all_tasks(loop):
+        for task in left:
+            task.cancel()
+        loop.run_until_complete(asyncio.gather(*left, return_exceptions=True))
 
 
 def _start_thread(function: Callable[[], object]) -> None:
