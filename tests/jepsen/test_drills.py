@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from jepsen.drills import report
 from jepsen.drills.application import MAIL, WORK
 from jepsen.drills.checks import CHECKS, Record, failures
-from jepsen.drills.command import BY_NAME, publish
+from jepsen.drills.command import BY_NAME, PAGES, publish
 from jepsen.drills.monitoring import Sample
 from jepsen.drills.reminders import Arrivals
 from jepsen.drills.undone import FIXES
@@ -78,6 +78,7 @@ def test_a_record_is_judged_and_drawn(change: dict[str, Any], failed: list[str])
     record = replace(GOOD, **change)
     assert [check for check, reasons in failures(record).items() if reasons] == failed
     assert report.row(record).count("FAILED") == len(failed)
+    assert report.summary(record)[-1] == (f'**fails "{failed[0]}"**' if failed else "passes")
     assert record.incident in ET.fromstring(report.chart(record)).itertext()
 
 
@@ -109,13 +110,24 @@ def test_publishing_keeps_the_results_of_other_drills(tmp_path: Path) -> None:
     record = replace(GOOD, incident=BY_NAME["healthy-day"].incident)
 
     assert publish({"healthy-day": record}, tmp_path) == 0
-    table = report.markdown([report.row(record), *rows[1:]])
+    table = report.markdown([report.summary(record), *rows[1:]])
     assert proof.read_text() == f"Before\n\n{table}\nAfter\n"
     assert (charts / "healthy-day.svg").read_text("utf-8") == report.chart(record)
     assert (charts / "holder-hangs.svg").read_text() == "old"
 
     proof.write_text(report.markdown(rows[1:]))
     assert publish({}, tmp_path) == 1
+
+
+def test_the_manual_has_the_table_that_publishing_writes(tmp_path: Path) -> None:
+    """Each drill has one row there, with as many cells as a new result."""
+    text = (PAGES / "proof.md").read_text("utf-8")
+    (tmp_path / "proof.md").write_text(text, "utf-8")
+    assert publish({}, tmp_path) == 0
+    assert (tmp_path / "proof.md").read_text("utf-8") == text
+    for drill in BY_NAME.values():
+        (line,) = (line for line in text.splitlines() if line.startswith(f"| {drill.incident} |"))
+        assert len(line.split(" | ")) == len(report.summary(GOOD))
 
 
 @pytest.mark.parametrize("name", FIXES)

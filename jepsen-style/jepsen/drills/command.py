@@ -122,7 +122,7 @@ def publish(records: Mapping[str, Record], pages: Path) -> int:
     table = re.search(r"\| incident .*\n(\|.*\n)*", text)
     assert table, "proof.md has no table of drills"
     old = [line[2:-2].split(" | ") for line in table[0].splitlines()]
-    rows = {cells[0]: cells for cells in (*old, *map(report.row, records.values()))}
+    rows = {cells[0]: cells for cells in (*old, *map(report.summary, records.values()))}
     new = report.markdown([rows[one.incident] for one in BY_NAME.values() if one.incident in rows])
     proof.write_text(text.replace(table[0], new), "utf-8")
     for file in (pages / "assets" / "drills").glob("*.svg"):

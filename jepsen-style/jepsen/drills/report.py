@@ -19,6 +19,7 @@ HEAD: Final = (
     "all clear after",
     *CHECKS,
 )
+_SUMMARY_HEAD: Final = ("incident", "warning", "all clear", "result")
 
 _WIDTH, _LEFT, _RIGHT, _TOP, _ROW = 760, 76, 744, 52, 22
 _BINS_MAX: Final = 120
@@ -56,6 +57,17 @@ def row(record: Record) -> list[str]:
     ]
 
 
+def summary(record: Record) -> list[str]:
+    """Return the cells of the shorter table in the manual, which names only the failed checks."""
+    failed = ", ".join(f'"{check}"' for check, why in failures(record).items() if why)
+    return [
+        record.incident,
+        duration(record.warning_s),
+        duration(record.clear_s),
+        f"**fails {failed}**" if failed else "passes",
+    ]
+
+
 def details(record: Record) -> Iterator[str]:
     """Yield the failures, the exemptions, and what the operator has seen and done."""
     yield from (
@@ -68,8 +80,9 @@ def details(record: Record) -> Iterator[str]:
 
 
 def markdown(rows: Sequence[Sequence[str]]) -> str:
-    """Return the table, with rows from `row`."""
-    return "".join(f"| {' | '.join(cells)} |\n" for cells in (HEAD, ["---"] * len(HEAD), *rows))
+    """Return the table for the manual, with rows from `summary`."""
+    lines = (_SUMMARY_HEAD, ["---"] * len(_SUMMARY_HEAD), *rows)
+    return "".join(f"| {' | '.join(cells)} |\n" for cells in lines)
 
 
 def page(records: Sequence[Record]) -> str:
