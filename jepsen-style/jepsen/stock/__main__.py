@@ -42,7 +42,8 @@ Coterie's engine is based on this library. These runs test it without changes: i
 dump file, counters and lock manager run in three real processes, with the same links, faults and checkers as
 Coterie. Reads go through the log, which is stricter than the library's own containers; the workload
 `register-local` reads the local state, as they do. The runs are short, so a row without a violation does not
-show that the library is safe under that fault.
+show that the library is safe under that fault. A row shows one run: the first with a violation, or else the last.
+Runs do not repeat exactly, so a command may not reproduce its violation.
 
 """
 
