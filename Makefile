@@ -68,7 +68,7 @@ test: ## primitives, fronts, SDK, command line, a few simulated clusters and a r
 
 .PHONY: check
 check: $(DJANGO) ## lint, types, imports, and all other short tests: also Django, Go, TypeScript, and a partition with toxiproxy
-	@$(MAKE) --no-print-directory --jobs=2 $(OUTPUT_SYNC) $(VENV)/.bytecode-check lint types contracts
+	@$(MAKE) --no-print-directory --jobs=2 $(OUTPUT_SYNC) $(VENV)/.bytecode-check lint-python types contracts
 	@$(TESTS) $(SELECT_check) $(ARGS)
 
 # In a new clone, each worker would compile all modules at the same time. The tests report any errors.
@@ -132,8 +132,11 @@ WALKS ?= 10
 walks: $(READY) ## the unit tests with many more random walks, seeds and examples (WALKS=10)
 	@COTERIE_WALKS=$(WALKS) $(TESTS) --timeout=3600 --ignore=tests/integration $(ARGS)
 
-.PHONY: lint
-lint: $(TESTING) ## check rules and format with ruff
+# `make check` runs tests/clients/test_linters.py with the other short tests.
+.PHONY: lint lint-python
+lint: lint-python ## check rules and format of Python, Go, TypeScript and JavaScript (ARGS="-k oxlint" selects)
+	@$(PYTEST) tests/clients/test_linters.py $(ARGS)
+lint-python: $(TESTING) ## check rules and format of Python only, with ruff
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 

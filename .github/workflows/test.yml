@@ -33,7 +33,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
-      # Without these two, `make check` skips the unit tests of their clients.
+      # Without these two, `make check` skips the unit tests and the linters of their languages.
       - uses: actions/setup-go@v5
         with:
           go-version: "1.26"

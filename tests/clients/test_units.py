@@ -52,6 +52,7 @@ def text_of(files: Iterable[Path]) -> str:
     return "\n".join(file.read_text(encoding="utf-8") for file in files)
 
 
+@pytest.mark.usefixtures("go_lock")
 def test_go() -> None:
     """The tests in the package `coterie_test` need a cluster."""
     require(["go", "version"], (1, 26))

@@ -39,12 +39,6 @@ def test_every_page_is_tested_and_has_a_picture() -> None:
 
 
 @pytest.mark.long
-def test_types_and_format() -> None:
-    assert tools.check_types() == 0
-    assert tools.prettier("--check") == 0, "run `make dashboard`"
-
-
-@pytest.mark.long
 def test_libraries_are_unmodified() -> None:
     for file in (FOLDER / "vendor").iterdir():
         assert file.read_bytes() == (tools.packages() / tools.VENDORED[file.name]).read_bytes()

@@ -1,6 +1,7 @@
 """The tools that check the dashboard, as pinned in `package-lock.json`. Users need none of them.
 
 `python -m tests.dashboard.tools` formats the dashboard, copies its libraries, and checks its types.
+`tests/clients/test_linters.py` also uses the Oxlint of this lock file for all other scripts.
 """
 
 from __future__ import annotations

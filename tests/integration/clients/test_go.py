@@ -1,4 +1,4 @@
-"""The Go client: linters, its own tests and examples, its README, and the conformance suite."""
+"""The Go client: its own tests and examples, its README, and the conformance suite."""
 
 from __future__ import annotations
 
@@ -46,12 +46,8 @@ def run(command: str, environment: Mapping[str, str], folder: Path = CLIENT) -> 
     return done.stdout
 
 
-def test_the_linters_find_nothing(environment: dict[str, str]) -> None:
-    assert run("gofmt -d . ../../docs/recipes/gocron", environment) == ""
-    run("go mod tidy -diff && go vet ./...", environment)
-    package = "honnef.co/go/tools/cmd/staticcheck"
-    staticcheck = go_programs.build_package(CLIENT / "internal" / "tools", package, "staticcheck")
-    run(f"'{staticcheck}' ./...", environment)
+def test_go_mod_is_tidy(environment: dict[str, str]) -> None:
+    run("go mod tidy -diff", environment)
 
 
 async def test_the_tests_and_examples_pass(environment: dict[str, str], tmp_path: Path) -> None:

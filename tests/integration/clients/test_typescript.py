@@ -104,11 +104,6 @@ def test_conformance() -> None:
     assert_conforms(node_programs.driver())
 
 
-def test_format(package: Path) -> None:
-    prettier = [package / "node_modules/.bin/prettier", "--check", "."]
-    assert subprocess.call(prettier, cwd=CLIENT) == 0, f"run `npm run format` in {CLIENT}"
-
-
 def test_units(package: Path) -> None:
     files = ["dist/test/unit.test.js", "dist/test/stopping.test.js"]
     assert subprocess.call(["node", "--test", *files], cwd=package) == 0
