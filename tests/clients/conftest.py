@@ -1,3 +1,5 @@
+"""Fixtures for the unit tests of the clients, and for the linters."""
+
 from __future__ import annotations
 
 import fcntl
