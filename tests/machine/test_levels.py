@@ -49,13 +49,6 @@ def test_a_changed_limit_without_a_level_is_found(monkeypatch: pytest.MonkeyPatc
     assert record_levels.content(1) != recorded
 
 
-def test_a_change_without_a_new_format_is_not_recorded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "SESSIONS_MAX", 5)
-    assert record_levels.would_be_misread()
-    monkeypatch.setattr(record_levels, "FORMAT", record_levels.FORMAT + 1)
-    assert not record_levels.would_be_misread()
-
-
 def test_a_new_field_without_a_level_is_found(later: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """The record contains the fields at each level."""
     before = record_levels.content(1)

@@ -95,12 +95,12 @@ def replay(log: Log, machine: Machine) -> Results:
         with laws.other_limits(changed) if changed else contextlib.nullcontext():
             machine.apply(index, batch.decode(payload, commands.at(machine.level)))
         if (len(log.entries) - number) % every == 0:
-            states.update(_state_of(machine))
+            states.update(msgspec.msgpack.encode(state_of(machine)))
     return Results(machine.digest, machine.core.budget.total, states.hexdigest()[:16])
 
 
-def _state_of(machine: Machine) -> bytes:
-    """Encode the records of a snapshot, regardless of their division into rows and of omitted defaults."""
+def state_of(machine: Machine) -> list[Any]:
+    """Return the head and the records of a snapshot, regardless of their division into rows and of omitted defaults."""
     head, *rows, _ = machine.dump()
     records = [
         (kind, msgspec.convert(record, RECORDS[kind], builtin_types=(bytes,)))
@@ -109,7 +109,7 @@ def _state_of(machine: Machine) -> bytes:
     ]
     if machine.level < levels.LEVEL:
         records = levels.plain(records, machine.level)
-    return msgspec.msgpack.encode([head, records])
+    return [head, records]
 
 
 def record(file: Path) -> None:

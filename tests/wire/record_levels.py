@@ -3,16 +3,14 @@
 `level-N.txt` has the fields and limits, `level-N.requests` the example requests, and `level-N.log` logs with their
 results (`level_logs.py`). The logs take a minute, so they are recorded only if they are missing or have other results.
 
-The files of a level are final when a published release has this level. Later changes need a new level: see
+The files of a level are final when a release has this level. Later changes need a new level: see
 `cluster/coterie/api/schema/levels.py`.
 """
 
 from __future__ import annotations
 
 import importlib
-import os
 import pkgutil
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
@@ -30,8 +28,8 @@ from coterie.version import FORMAT
 from tests.gateway.example_requests import EXAMPLES
 from tests.wire import level_logs
 
-RELEASED = 0
-"""The newest level that a published release has; 0 before the first. Its files are never written again."""
+RELEASED = 1
+"""The newest level that a release has. Its files are never written again."""
 
 DATA = Path(__file__).parents[1] / "data"
 
@@ -161,26 +159,13 @@ def is_unchanged(level: int) -> bool:
     )
 
 
-def would_be_misread() -> bool:
-    """Return whether this version accepts data of the recorded one, although they differ."""
-    is_accepted = file_of(levels.LEAST).read_text().startswith(f"format {FORMAT}\n")
-    return is_accepted and not is_unchanged(levels.LEAST)
-
-
 def main() -> None:
     level = levels.LEVEL
     if level <= RELEASED:
         return
     file_of(level, "requests").write_bytes(msgspec.json.Encoder().encode_lines(EXAMPLES))
-    if file_of(level, "log").exists():
-        if is_unchanged(level):
-            return
-        if not RELEASED and not os.environ.get("SAME_FORMAT") and would_be_misread():
-            sys.exit(
-                "the log, the snapshots or a rule has changed, so a node would misread earlier data; raise "
-                "FORMAT in cluster/coterie/version.py, and add the last commit to LAST_COMMITS. If you have "
-                "raised it since your last push, run: make generate SAME_FORMAT=1"
-            )
+    if file_of(level, "log").exists() and is_unchanged(level):
+        return
     print(
         f"recording {file_of(level, 'log').name}: this runs the unit tests of the state machine to collect "
         "their logs, which takes a few minutes. A test that fails here does not stop it.",

@@ -4,8 +4,7 @@ The level of a cluster is a number in its replicated state. It rises by the comm
 all nodes have a version that reads the new level. Until then, nothing that an earlier version cannot
 read is written, so every node can go back to the earlier version.
 
-After the first published release, a version that changes the log, the state or a rule of the state machine raises `LEVEL`, and declares
-what is new:
+A version that changes the log, the state or a rule of the state machine raises `LEVEL`, and declares what is new:
 
 - a command or an outcome: `since = 2` in its class
 - a field of a command, an outcome, a record or a `Value`, at the end, with a default: `newer = {"field": 2}`
@@ -24,7 +23,7 @@ import msgspec
 
 from coterie.api.schema.base import Command, Outcome
 
-LEVEL = 1
+LEVEL = 2
 """The newest level that this version reads."""
 
 LEAST = 1
