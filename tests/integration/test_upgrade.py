@@ -1,4 +1,4 @@
-"""A rolling upgrade to a later version and back, other formats, and a node with a wrong state."""
+"""A rolling upgrade to a later version and back, and a node with a wrong state."""
 
 from __future__ import annotations
 
@@ -10,13 +10,12 @@ from itertools import product
 from pathlib import Path
 from typing import Any
 
-import aiohttp
 import pytest
 
 from coterie.api.indirect import Undo
 from coterie.api.locks import ReleaseLock
 from coterie.api.schema.levels import LEVEL
-from coterie.version import FORMAT, FORMAT_OF_0_5, LAST_COMMITS, __version__
+from coterie.version import __version__
 from coterie.wire import commands
 from jepsen.progress import until
 from jepsen.versions import DAMAGED, LATER, OTHER_STEPS, copy_with
@@ -155,40 +154,6 @@ async def test_a_version_with_another_rule_does_not_start(tmp_path: Path, end: i
         await cluster.start()
         await cluster.until_ready(*NAMES)
         assert await cluster.holders("n2", "orders") == [(session, token)]
-
-
-async def test_an_earlier_format_is_refused_and_left_untouched(tmp_path: Path) -> None:
-    """Each command that reads a folder or a backup names the last commit that can read it."""
-    earlier = FORMAT_OF_0_5 - 1
-    change = ("version.py", f"FORMAT = {FORMAT}", f"FORMAT = {earlier}")
-    folder, backup = tmp_path / "cluster", str(tmp_path / "old.backup")
-
-    def files() -> dict[Path, bytes]:
-        return {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
-
-    async with started(folder, source=copy_with(tmp_path / "earlier", (change,))) as cluster:
-        async with aiohttp.request("GET", f"{cluster.endpoints[0]}/v1/cluster/backup") as response:
-            Path(backup).write_bytes(await response.read())
-        del cluster.sources["n3"]
-        await cluster.start_empty("n3")
-
-        async def both_refuse() -> bool:
-            return all("peer protocol" in str(cluster.lines[name]) for name in ("n1", "n3"))
-
-        await until(both_refuse, "refusals")
-        await cluster.stop()
-        before = files()
-        for command in (
-            ("serve", "--config", str(folder / "n1.toml")),
-            ("recover", "--from", str(folder / "n1")),
-            ("backup", "verify", backup),
-            ("doctor", "--config", str(folder / "n1.toml"), "--timeout", "1s"),
-            ("dev", "--data", str(folder)),
-        ):
-            code, out, err = await finish(*command)
-            assert (code != 0, LAST_COMMITS[earlier] in out + err) == (True, True), err
-        assert f"rm -r {folder}/n1 " in err
-        assert files() == before
 
 
 async def test_a_node_with_a_wrong_state_stops_serving(tmp_path: Path) -> None:

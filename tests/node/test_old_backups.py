@@ -1,6 +1,6 @@
 """A backup of version 0.5.0 can be restored.
 
-That version has written `tests/data/0.5.0.backup`, so never write it again. It has jobs, tasks and schedules in all
+That version has written `tests/data/releases/0.5.0/cluster.backup`, so never write it again. It has jobs, tasks and schedules in all
 states, sessions that hold and wait, and stored outcomes. The body of each job describes its case, and the name of each
 Idempotency-Key its outcome.
 """
@@ -41,7 +41,7 @@ from tests.cli.running import finish
 from tests.machine.drive import Drive
 from tests.node.test_recovery import restore
 
-BACKUP = Path(__file__).parents[1] / "data" / "0.5.0.backup"
+BACKUP = Path(__file__).parents[1] / "data/releases/0.5.0/cluster.backup"
 HOUR = 3_600_000
 DAY = 24 * HOUR
 START_MS = 1_798_891_200_000
@@ -224,7 +224,7 @@ def test_a_pause_of_all_schedules_of_a_principal_is_completed() -> None:
     kinds = [row[0] for row in rows]
     rows.insert(kinds.index("end"), ["pending", [["pausing", owner]]])
     rows.insert(kinds.index("roles"), ["pausing principals", [[owner, "", ""]]])
-    machine = Machine.load(converted(rows))
+    machine = Machine.load(converted(15, rows))
     assert invariants.summary(machine) == []
     assert all(one.paused for one in machine.schedules.by_name.values() if one.principal == owner)
 
@@ -259,13 +259,16 @@ def test_roles_and_access_tokens(drive: Drive) -> None:
     assert (principal.name, principal.roles, principal.rate) == ("web", ("shop",), 100)
 
 
-async def test_a_folder_of_that_version_is_refused_with_the_way_to_keep_its_data(
-    tmp_path: Path,
+@pytest.mark.parametrize(("found", "commit"), [(15, "9498a1b8"), (20, "7d8fddae")])
+async def test_a_folder_is_left_unchanged_with_the_steps_to_keep_its_data(
+    found: int, commit: str, tmp_path: Path
 ) -> None:
     """`make run` calls `coterie dev`."""
-    body, folder = b'{"format":15}', tmp_path / "n1"
+    body, folder = b'{"format":%d}' % found, tmp_path / "n1"
     folder.mkdir()
-    (folder / "identity").write_bytes(b"%08x %s\n" % (zlib.crc32(body), body))
+    (folder / "identity").write_bytes(identity := b"%08x %s\n" % (zlib.crc32(body), body))
     for command in ("dev", "--data", tmp_path), ("serve", "--node", "n1", "--data", folder):
         code, _, err = await finish(*map(str, command))
-        assert (code != 0, "coterie init --from-backup" in err) == (True, True), err
+        assert (code != 0, commit in err, "coterie init --from-backup" in err) == (True,) * 3, err
+    assert [*tmp_path.rglob("*")] == [folder, folder / "identity"]
+    assert (folder / "identity").read_bytes() == identity

@@ -33,7 +33,6 @@ from coterie.errors import CoterieError
 from coterie.host import floors
 from coterie.launcher import processes
 from coterie.storage.identity import OtherFormat, check_format
-from coterie.version import FORMAT_OF_0_5, describe_format
 
 HOST = "127.0.0.1"
 PROBE = Policy(attempt_ms=1_000, connect_ms=500)
@@ -400,16 +399,12 @@ class LocalCluster:
                 check_format(self.folder / name)
         except OtherFormat as error:
             folders = sorted(str(file.parent) for file in self.folder.glob("n*/identity"))
-            remove = f"rm -r {shlex.join(folders)}"
-            advice = f"to start again without its data, run: {remove}"
-            if error.found == FORMAT_OF_0_5:
-                serve = f"coterie serve --config {shlex.quote(str(self.folder))}/NODE.toml"
-                advice += (
-                    "\nTo keep the data, first start version 0.5.0, and run: coterie backup old.backup"
-                    f"\nThen stop it, remove these folders, and start each node of this version: {serve}"
-                    "\nThen run: coterie init --from-backup old.backup"
-                )
-            raise CannotStart(f"{self.folder} {describe_format(error.found)}; {advice}") from None
+            serve = f"coterie serve --config {shlex.quote(str(self.folder))}/NODE.toml"
+            # `coterie dev` would found an empty cluster, in which no backup can be restored.
+            refusal = OtherFormat(error.found, f"start each node of this version: {serve}")
+            raise CannotStart(
+                f"{self.folder}: {refusal}\nTo start again without the data, run: rm -r {shlex.join(folders)}"
+            ) from None
 
     def _check_size(self) -> None:
         """Reject another number of nodes: they are not members of this cluster."""

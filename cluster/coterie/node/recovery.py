@@ -174,7 +174,7 @@ def _load(reader: BackupReader, chunks: Iterable[bytes], newest: int | None = No
     rest = snapshot.decode(chunks)
     # Read the first row now, so that the reader knows the format.
     rows = chain([*islice(rest, 1)], rest)
-    return Machine.load(old_backups.converted(rows) if reader.is_old else rows, newest)
+    return Machine.load(old_backups.converted(reader.format, rows), newest)
 
 
 def conversion_notes(reader: BackupReader, chunks: Iterable[bytes]) -> list[str]:
@@ -186,7 +186,7 @@ def conversion_notes(reader: BackupReader, chunks: Iterable[bytes]) -> list[str]
     rest = iter(chunks)
     # Read the first chunk now, so that the reader knows the format.
     all_chunks = chain([*islice(rest, 1)], rest)
-    notes = old_backups.notes(snapshot.decode(all_chunks)) if reader.is_old else []
+    notes = old_backups.notes(reader.format, snapshot.decode(all_chunks))
     deque(rest, maxlen=0)
     return notes
 

@@ -28,7 +28,7 @@ from coterie.storage.snapshots import (
     reap,
     write_snapshot,
 )
-from coterie.version import FORMAT, FORMAT_OF_0_5
+from coterie.version import LAST_COMMITS
 from coterie.wire.frames import SnapshotHead
 
 PIECE_BYTES: Final = 1 << 20
@@ -44,7 +44,7 @@ class BackupInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         cluster, node: names of the cluster, and of the node that wrote the backup.
-        cluster_id: the id of the cluster, which changes with each `coterie init`; empty in backups of 0.5.0.
+        cluster_id: the id of the cluster, which changes with each `coterie init`; empty in formats 15 and 20.
         index, term: the last log entry that it includes.
         last_token: the newest fencing token.
         level: feature level of the cluster.
@@ -222,7 +222,7 @@ class BackupReader:
 
     def __init__(self, name: str, advice: str = "; use another backup") -> None:
         self._name, self._advice = name, advice
-        self._reader = SnapshotReader(name, FORMAT_OF_0_5)
+        self._reader = SnapshotReader(name, LAST_COMMITS)
         self.info: BackupInfo | None = None
 
     @property
@@ -231,9 +231,9 @@ class BackupReader:
         return self._reader.size
 
     @property
-    def is_old(self) -> bool:
-        """Whether its state must be converted; known from the first chunk on."""
-        return self._reader.format != FORMAT
+    def format(self) -> int:
+        """The format of its state; known from the first chunk on."""
+        return self._reader.format
 
     def feed(self, piece: bytes) -> list[bytes]:
         """Return the parts of the state that are now complete.

@@ -20,7 +20,7 @@ import msgspec
 from coterie.storage import copies
 from coterie.storage.disk import Disk
 from coterie.storage.snapshots import remove_unfinished
-from coterie.version import FORMAT, FORMAT_OF_0_5, describe_format
+from coterie.version import FORMAT, LAST_COMMITS, describe_format
 from coterie.wire.frames import Acknowledged, Position
 
 _STARTS_MAX = 100
@@ -35,18 +35,26 @@ class IdentityMismatch(Exception):
 
 
 class OtherFormat(IdentityMismatch):
-    """A version with another `FORMAT` wrote the data folder."""
+    """A version with another `FORMAT` wrote the data folder.
 
-    def __init__(self, found: int) -> None:
+    Args:
+        start: how to start the nodes of this version.
+    """
+
+    def __init__(self, found: int, start: str = "start the nodes of this version") -> None:
         self.found = found
-        self.advice = "run that version, or found a new cluster with empty folders"
-        if found == FORMAT_OF_0_5:
+        self.advice = "run the version that wrote it, or found a new cluster with empty folders"
+        if found in LAST_COMMITS:
             self.advice = (
-                "to keep the data, start version 0.5.0 and run coterie backup FILE; then start this "
-                "version with empty folders, and run coterie init --from-backup FILE"
+                "to keep the data:\n"
+                f"  1. stop the clients, and start the nodes with commit {LAST_COMMITS[found]} of Coterie\n"
+                "  2. run with that commit: coterie backup old.backup\n"
+                f"  3. stop the nodes, move their data folders aside, and {start}\n"
+                "  4. run: coterie init --from-backup old.backup --keep-tokens all\n"
+                "  5. run: coterie upgrade finish"
             )
         super().__init__(
-            f"the data folder {describe_format(found)}; nothing was changed: {self.advice}"
+            f"the data folder {describe_format(found)}, and was left unchanged; {self.advice}"
         )
 
 

@@ -23,7 +23,7 @@ import os
 import re
 import signal
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from typing import Final, NoReturn, Protocol, TypeAlias, TypeVar
 from zlib import crc32
 
@@ -668,7 +668,7 @@ class SnapshotReader:
     """Verifies a file that is read in pieces of any size, and returns its chunks.
 
     Args:
-        earlier_format: a format that is accepted beside the current one.
+        earlier_formats: the formats that are accepted beside the current one.
         checks_sha: False for a file that was verified before; compare the result of `finish` instead.
 
     Attributes:
@@ -676,11 +676,11 @@ class SnapshotReader:
     """
 
     def __init__(
-        self, name: str, earlier_format: int | None = None, *, checks_sha: bool = True
+        self, name: str, earlier_formats: Container[int] = (), *, checks_sha: bool = True
     ) -> None:
         self.size = 0
         self.format = FORMAT
-        self._earlier_format = earlier_format
+        self._earlier_formats = earlier_formats
         self._name = name
         self._crc = 0
         self._sha = _SHA256.copy() if checks_sha else None
@@ -760,7 +760,7 @@ class SnapshotReader:
         magic, version, index, term, level, members_bytes = _HEAD.unpack_from(data)
         if magic != _MAGIC:
             raise SnapshotCorrupt(self._name, "not a snapshot")
-        if version not in {FORMAT, self._earlier_format}:
+        if version != FORMAT and version not in self._earlier_formats:
             raise SnapshotCorrupt(self._name, f"it {describe_format(version)}")
         self.format = version
         end: int = _HEAD.size + members_bytes

@@ -1,15 +1,10 @@
-"""Convert a backup of version 0.5.0 to the rows of this version; see `machine/snapshot.py`.
-
-No other module knows the records of that version. If you change a record or an outcome, convert it here.
-`tests/node/test_old_backups.py` restores a backup that 0.5.0 has written.
-"""
+"""Convert the rows of format 15, which version 0.5.0 wrote, to those of format 20."""
 
 from __future__ import annotations
 
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, TypeAlias
 
 import msgspec
 
@@ -20,12 +15,7 @@ from coterie.api.schedules import DueTimeOutdated, DueTimeSet, ScheduleSet
 from coterie.api.tasks import TaskRan, Worked
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.primitives.jobs.tubes import DELAYED, RESERVED
-
-Fields: TypeAlias = list[Any]
-"""A row, a record or an outcome."""
-
-_NOT_EXECUTED = ("backlog", "releases", "blocked")
-"""These rows have commands, whose fields have changed. No client has their outcomes, so every restore drops them."""
+from coterie.node.old_backups.format_20 import NOT_EXECUTED, Fields
 
 _NOT_BY_DUE = -(2**62)
 """In place of the due time, which only the jobs of goyaad had."""
@@ -36,25 +26,15 @@ _TASK_TABLES = (
     "pausing principals",
 )  # fmt: skip
 
-_AFTER_PENDING = ("turn", *_NOT_EXECUTED, "end")
+_AFTER_PENDING = ("turn", *NOT_EXECUTED, "end")
 
 # The numbers of outcomes that no longer exist.
 _TASK_PAUSED, _DUE_TIME_SET, _DUE_TIME_OUTDATED, _TASK_NOT_SCHEDULED = 127, 129, 130, 133
 
 
 def converted(rows: Iterable[Fields]) -> Iterator[Fields]:
-    """Yield the rows of a state of 0.5.0 as this version reads them. `Machine.load` checks them."""
-    total = 0
-    for row in _converted(rows, _Tasks()):
-        match row:
-            case [str(kind), list(records)]:
-                total += len(records)
-                for at in range(0, len(records), limits.RECORDS_PER_ROW_MAX):
-                    yield [kind, records[at : at + limits.RECORDS_PER_ROW_MAX]]
-            case ["end", int()]:
-                yield ["end", total]
-            case _:
-                yield row
+    """Yield the new rows. They can be empty or too large, and the last one has the old number of records."""
+    return _converted(rows, _Tasks())
 
 
 def notes(rows: Iterable[Fields]) -> list[str]:
@@ -66,7 +46,6 @@ def notes(rows: Iterable[Fields]) -> list[str]:
 
 
 def _converted(rows: Iterable[Fields], tasks: _Tasks) -> Iterator[Fields]:
-    """Yield the new rows, which can be empty or too long."""
     jobs = _Jobs()
     for row in rows:
         if row[0] in _TASK_TABLES:
@@ -85,8 +64,6 @@ def _converted(rows: Iterable[Fields], tasks: _Tasks) -> Iterator[Fields]:
             case ["pending", list(records)]:
                 tasks.add_pending(records)
             case [str(kind), list(records)]:
-                if kind in _NOT_EXECUTED:
-                    continue
                 for record in records:
                     jobs.convert_record(kind, record)
                     tasks.convert_record(kind, record)
@@ -203,8 +180,6 @@ class _Tasks:
         self._names: dict[tuple[str, str], str] = {}
         self._taken: set[str] = set()
         self._pending: dict[tuple[str, str], None] = {}
-        # The principals whose schedules 0.5.0 had begun to pause. The conversion completes that.
-        self._pausing: set[str] = set()
         self._of_runners: list[str] = []
         self._renamed: list[str] = []
 
@@ -259,7 +234,7 @@ class _Tasks:
                 self._pending["schedule", self._name(*name.split("\n"))] = None
             elif kind == "failed jobs of a schedule":
                 self._pending[kind, self._name(*name.split("\n"))] = None
-            elif kind != "pausing":
+            else:
                 self._pending[kind, name] = None
 
     def take_pending(self) -> list[Fields]:
@@ -278,7 +253,6 @@ class _Tasks:
             runs[run[0], run[1]].append(run)
         # The ids that a deletion or a replacement in progress leaves.
         kept = {pool[0]: {*(pool[5][0] or ())} for pool in old["pools"] if pool[5]}
-        self._pausing = {principal for principal, *_ in old["pausing principals"]}
         schedules, tasks = [], []
         for task in old["tasks"]:
             pool, id = task[:2]
@@ -292,6 +266,7 @@ class _Tasks:
         # A worker may have waited beside tasks that it did not accept.
         self.add_pending([["task", pool] for pool, *_ in old["task places"]])
         yield ["schedules", sorted(schedules, key=lambda schedule: schedule[0])]
+        yield ["pausing principals", [[name, ""] for name, *_ in old["pausing principals"]]]
         yield ["pools", [pool for pool in old["pools"] if pool[0] not in only_schedules]]
         yield ["pool workers", [[*one[:5], one[6], False] for one in old["pool workers"]]]
         yield ["tasks", sorted(tasks, key=lambda task: (task[0], task[9]))]
@@ -321,8 +296,6 @@ class _Tasks:
             self._of_runners.append(name)
             job = [pool, 0, 60_000, None, None, None, None, None]
             paused, due_at_ms, buffered_ms, failures = True, None, None, 0
-        if principal in self._pausing:
-            paused, due_at_ms, failures = True, None, 0
         if buffered_ms is not None:
             self._pending["schedule", name] = None  # It may have waited for a runner.
         tube, *options, job_name, retry = job
@@ -337,8 +310,8 @@ class _Tasks:
         settings = name, timing, template, paused, principal
         due_times = revision, after_ms, seen_ms, ran_ms, due_time, is_over, buffered_ms
         results = fired, skipped, missed, failures, has_failed, last_error, last_run
-        missed_ms, is_blocked = 0, False
-        return [*settings, *due_times, *results, missed_ms, is_blocked]
+        missed_ms = 0
+        return [*settings, *due_times, *results, missed_ms]
 
 
 def _task(task: Fields, runs: list[Fields]) -> Fields:
