@@ -97,13 +97,6 @@ class TestSources:
         with pytest.raises(ConfigError, match=r"roundtrip_ms .*did you mean round_trip_ms"):
             load(LEAST, {}, file=write(tmp_path, "roundtrip_ms = 5"))
 
-    def test_the_setting_of_the_removed_front_names_its_replacement(self, tmp_path: Path) -> None:
-        """The most similar name is that of session-queue's front, which would not help."""
-        with pytest.raises(ConfigError, match=r"front_session_lock .*removed.*front_postgres"):
-            load(LEAST, {}, file=write(tmp_path, 'front_session_lock = "127.0.0.1:8000"'))
-        [warning] = load(LEAST, {"COTERIE_FRONT_SESSION_LOCK": "127.0.0.1:8000"}).warnings
-        assert "front_postgres" in warning
-
     def test_a_misspelt_variable_is_warned_of(self) -> None:
         """The environment may contain any variable, so a similar name is only a warning."""
         found = load(LEAST, {"COTERIE_ROUNDTRIP_MS": "5", "COTERIE_SERVICE_HOST": "10.0.0.1"})

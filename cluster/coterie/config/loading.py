@@ -346,8 +346,6 @@ def _misspelt(environ: Mapping[str, str]) -> list[str]:
 
 def _hint_for(key: str, prefix: str = "") -> str:
     """Return the end of the message about an unknown setting; empty if no setting is similar."""
-    if key == "front_session_lock":
-        return "; this front was removed, so delete the setting, and use front_postgres for go-session-lock"
     near = difflib.get_close_matches(key, DEFAULTS, n=1, cutoff=0.7)
     if not near:
         return ""
