@@ -70,8 +70,14 @@ func (e *Error) Decode(v any) error { return json.Unmarshal(e.document, v) }
 // the same key, unlike the refusal of one node.
 func (e *Error) isOutcome() bool {
 	statuses := []int{http.StatusNotFound, http.StatusConflict, http.StatusGone}
-	return e.Definite && e.Code != api.ErrWrongCluster &&
+	return e.Definite && e.Code != api.ErrWrongCluster && !e.needsUpgrade() &&
 		(slices.Contains(statuses, e.Status) || e.Code == api.ErrQueueFull)
+}
+
+// needsUpgrade reports whether a node, or the level of its cluster, lacks the operation. During an
+// upgrade, another node may have served an earlier attempt.
+func (e *Error) needsUpgrade() bool {
+	return isAny(e.Code, api.ErrNotFound, api.ErrMethodNotAllowed, api.ErrUpgradeNotFinished)
 }
 
 // isLimit reports whether the principal has exceeded its own limits. The cluster is available.
@@ -91,7 +97,8 @@ func (e *Error) endedBy(cause, err error) *Error {
 // isFinal reports whether there is no point in repeating the request, however late.
 func (e *Error) isFinal() bool {
 	isDropped := e.Code == api.ErrTimeout && !e.Retryable // the cluster has dropped the outcome
-	return e.isOutcome() || isDropped || isAny(e.Code, api.ErrBadRequest, api.ErrTooLarge, api.ErrIdempotencyKeyReused)
+	return e.isOutcome() || e.needsUpgrade() || isDropped ||
+		isAny(e.Code, api.ErrBadRequest, api.ErrTooLarge, api.ErrIdempotencyKeyReused)
 }
 
 // problemOf returns the error for a response that is not a success.

@@ -117,6 +117,7 @@ func (t *transport) attempt(ctx context.Context, l *link, m message, timeout tim
 	r, problem := t.exchange(ctx, l, m, timeout)
 	if problem == nil && r.Status/100 != 2 {
 		problem = problemOf(r.Status, r.Body)
+		problem.addUpgradeHint(m)
 		seconds, _ := strconv.Atoi(r.retryAfter)
 		problem.retryAfter = time.Duration(seconds) * time.Second
 	}

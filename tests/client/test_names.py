@@ -11,10 +11,6 @@ from pathlib import Path
 import pytest
 
 import coterie
-from coterie.client.aio import AsyncClient
-from coterie.client.rpc.requests import Request
-from coterie.errors import NotFound
-from coterie.testing.served_node import ServedNode
 from tests.docs.pages import PAGES, ROOT
 from tests.docs.test_docstrings import PUBLIC
 
@@ -106,12 +102,3 @@ def test_type_checkers_see_the_public_names(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "mypy", "--no-error-summary", str(program)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert re.findall(r'error: .*?attribute "(\w+)"', done.stdout) == ["Misspelt"]
-
-
-async def test_the_error_names_a_proxy_that_decodes_slashes(served: ServedNode) -> None:
-    """Nginx does that with `proxy_pass http://up/;`, and the lock of every election has a slash."""
-    async with AsyncClient(served.endpoint) as client:
-        with pytest.raises(NotFound, match="a proxy has decoded it"):
-            await client.call(Request("POST", "/v1/locks/election/reports/acquire", {}))
-        with pytest.raises(NotFound, match=r"list all operations$"):
-            await client.call(Request("POST", "/v1/lock/election/reports/acquire", {}))

@@ -100,6 +100,20 @@
     - {fault: respond, match: /jobs, code: forbidden, times: all}
     - {do: put, tube: $name, body: x, expect: {code: {not: ok}, definite: false}}
 
+- name: older-node-after-lost-response
+  rule: C4
+  steps:
+    - {fault: drop_response, match: /jobs}
+    - {fault: respond, match: /jobs, code: not_found, times: all}
+    - {do: put, tube: $name, body: x, expect: {code: {not: ok}, definite: false}}
+
+- name: earlier-level-after-lost-response
+  rule: C4
+  steps:
+    - {fault: drop_response, match: /jobs}
+    - {fault: respond, match: /jobs, code: upgrade_not_finished, times: all}
+    - {do: put, tube: $name, body: x, expect: {code: {not: ok}, definite: false}}
+
 - name: disk-full-after-lost-response
   rule: C4
   steps:
@@ -329,3 +343,16 @@
     - {do: connect, timeout_ms: 2000}
     - {do: put, tube: $name, body: x, expect: {code: {not: ok}}}
     - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 0}}
+
+- name: node-lacks-a-part-of-the-request
+  rule: C20
+  each: [transport]
+  steps:
+    - {set: {hint: {contains: upgrade the nodes}}}
+    # The node takes the first path for the tube "$name/future", with a slash that a proxy has decoded.
+    - {do: call, call: GET /v1/tubes/$name/future, expect: {code: not_found, detail: $hint}}
+    - {do: call, call: GET /v1/tubes/$name/future, expect: {code: not_found, detail: {not: {contains: proxy}}}}
+    - {do: call, call: DELETE /v1/locks/$name, expect: {code: method_not_allowed, detail: $hint}}
+    - {do: call, call: POST /v1/tubes/$name/jobs, body: {body: x, future: 1}, expect: {code: bad_request, detail: $hint}}
+    - {do: call, call: "GET /v1/tubes/$name?future=1", expect: {code: bad_request, detail: $hint}}
+    - {do: call, call: POST /v1/batch, body: {commands: [{call: future}]}, expect: {code: bad_request, detail: $hint}}

@@ -118,7 +118,7 @@ export async function* watch(
     };
     void link
       .send({ call, authorization, onPush }, stream)
-      .then(throwIfError)
+      .then((reply) => throwIfError(reply, { call }))
       .catch((error: unknown) => {
         const isForGood = error instanceof ProblemError ? !isTemporary(error) : isClientFailure(error);
         if (isForGood && (!isProblem(error, "wrong_cluster") || failures >= nodes.count)) refusal = error;

@@ -15,6 +15,8 @@ from urllib.parse import quote
 
 Interface = Literal["http", "python", "cli"]
 
+UPGRADE_HINT: Final = "if the client is newer than the node, upgrade the nodes"
+
 
 class Hint(NamedTuple):
     """One call in each interface. `$name` stands for a member of the problem document."""

@@ -7,6 +7,7 @@ from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
+from coterie.api.hints import UPGRADE_HINT
 from coterie.gateway.auth.audit import AuditLog
 from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.auth.workers import WorkerChecker
@@ -30,6 +31,8 @@ from coterie.telemetry.metrics import RouteMetrics
 
 if TYPE_CHECKING:
     from coterie.telemetry.otel import Exporter  # It needs libraries that are optional.
+
+_INSTANCE_LENGTH_MAX = 2_000
 
 
 class Credentials(NamedTuple):
@@ -104,22 +107,22 @@ class Context:
         if (route := routes.get("GET" if method == "HEAD" else method)) is not None:
             return route, None
         if not routes:
-            detail = "unknown path; /docs and /openapi.json list all operations"
-            if self._may_be_decoded(path):
+            detail = f"unknown path; /docs and /openapi.json list all operations; {UPGRADE_HINT}"
+            if self._may_be_decoded(method, path):
                 detail += (
                     ". A slash in a name must arrive as %2F: if you sent it so, a proxy has decoded it"
                     " (nginx does unless proxy_pass has no path, not even a slash)"
                 )
-            raise Problem("not_found", detail)
+            raise Problem("not_found", detail, {"instance": path[:_INSTANCE_LENGTH_MAX]})
         allowed = ", ".join(sorted({*routes, "HEAD"} if "GET" in routes else routes))
         detail = f"{method[:20]} is not supported; use {allowed}"
         raise Problem("method_not_allowed", detail, headers={"Allow": allowed})
 
-    def _may_be_decoded(self, path: str) -> bool:
-        """Return whether a path would be known if the slashes in its first name were encoded."""
+    def _may_be_decoded(self, method: str, path: str) -> bool:
+        """Return whether an operation would be known if the slashes in its first name were encoded."""
         parts = path.split("/", 16)
-        return any(
-            self.router.find("/".join([*parts[:3], "name", *parts[end:]]))
+        return "%2F" not in path.upper() and any(
+            method in self.router.find("/".join([*parts[:3], "name", *parts[end:]]))
             for end in range(5, len(parts) + 1)
         )
 

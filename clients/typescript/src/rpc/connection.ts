@@ -17,6 +17,7 @@ import { abortable, Scope, settled, type Signal, sleep } from "../signals.js";
 import { after, backoffMs, now } from "../time.js";
 import type { Link } from "./link.js";
 import { Nodes } from "./nodes.js";
+import { withUpgradeHint } from "./older-nodes.js";
 import { OUTCOME_MS, REPEAT_MAX_MS, slots } from "./slots.js";
 import type { Attempt, Reply } from "./transport.js";
 import { Window } from "./window.js";
@@ -212,7 +213,7 @@ export class Connection {
           scope,
           onSent,
         );
-        throwIfError(reply);
+        throwIfError(reply, operation);
         this.#served++;
         if (needsOwnToken) this.onTokenAccepted();
         return {
@@ -386,11 +387,11 @@ export class Connection {
 class AttemptTimeout extends Error {}
 
 /** Throw a `ProblemError` for an error of the cluster, and a plain one for the response of a proxy. */
-export function throwIfError({ status, body }: Reply): void {
+export function throwIfError({ status, body }: Reply, operation: Pick<Operation, "call" | "name">): void {
   const isObject = typeof body === "object" && body !== null;
   if (status === 204 || (status >= 200 && status < 300 && isObject)) return;
   if (isObject && "code" in body && "definite" in body)
-    throw new ProblemError({ ...body, status } as ProblemDocument);
+    throw new ProblemError(withUpgradeHint({ ...body, status } as ProblemDocument, operation));
   throw new Error(`a response with status ${status} is not from a node`);
 }
 

@@ -16,6 +16,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 from msgspec.structs import replace
 
+from coterie.api.hints import UPGRADE_HINT
 from coterie.api.limits import HOLD_WAIT_MS_MAX
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of
@@ -185,7 +186,7 @@ class ApiRequest(Request, Generic[R], frozen=True, kw_only=True):
         try:
             return convert(response.body, self.result)
         except msgspec.ValidationError as error:
-            detail = f"{response.endpoint}: invalid {self.result.__name__}: {error}; check the version of the node"
+            detail = f"{response.endpoint}: invalid {self.result.__name__}: {error}; {UPGRADE_HINT}"
             raise Indefinite(detail, code="bad_answer") from error
 
 

@@ -346,8 +346,8 @@ class TicketView(Result, frozen=True, kw_only=True):
     held_for_ms: int | None = None
     note: str | None = None
     labels: dict[str, str]
-    drained: bool
-    orphaned: bool
+    drained: bool = False
+    orphaned: bool = False
     principal: str | None = None
 
 
@@ -496,8 +496,8 @@ class RoomSet(Result, frozen=True, kw_only=True):
     room_token: int
     rate: AdmissionRate
     opens_at_ms: int | None = None
-    paused: bool
-    gate: bool
+    paused: bool = False
+    gate: bool = False
     stay_ms: int | None = None
     stay_max_ms: int | None = None
 
@@ -562,8 +562,8 @@ class RoomView(Result, frozen=True, kw_only=True):
     next_slide_in_ms: int | None = None
     rate: AdmissionRate
     opens_at_ms: int | None = None
-    paused: bool
-    gate: bool
+    paused: bool = False
+    gate: bool = False
     stay_ms: int | None = None
     stay_max_ms: int | None = None
     principal: str | None = None
@@ -647,7 +647,7 @@ class Touched(Result, frozen=True, kw_only=True):
     job: int
     tube: str
     expires_in_ms: int
-    cancel_requested: bool
+    cancel_requested: bool = False
     state: str
 
 
@@ -663,7 +663,7 @@ class Cancelled(Result, frozen=True, kw_only=True):
     cancelled: bool
     state: str
     expires_in_ms: int | None = None
-    cancel_requested: bool
+    cancel_requested: bool = False
 
 
 class LastError(Result, frozen=True, kw_only=True):
@@ -735,8 +735,8 @@ class JobView(Result, frozen=True, kw_only=True):
     started_at_ms: int | None = None
     blocked_by: int | None = None
     schedule: str | None = None
-    suspect: bool
-    cancel_requested: bool
+    suspect: bool = False
+    cancel_requested: bool = False
     principal: str | None = None
 
 
@@ -861,7 +861,7 @@ class TubeView(Result, frozen=True, kw_only=True):
     throttled_for_ms: int
     retry: Retry | None = None
     failed_blocks_group: bool
-    failing: bool
+    failing: bool = False
     suspects: int
     paused: bool
     principal: str | None = None
@@ -1031,7 +1031,7 @@ class AssignedTask(Result, frozen=True, kw_only=True):
     token: int
     attempt: int
     failures: int
-    permanent: bool
+    permanent: bool = False
 
 
 class TaskToken(Result, frozen=True, kw_only=True):

@@ -32,6 +32,7 @@ class ProblemDocument(msgspec.Struct, frozen=True):
 
     `definite`: the request certainly did not take effect. `retryable`: the same request may succeed later.
     `hint`: the HTTP request or header that solves the problem, if there is one.
+    `instance`: for an unknown path, that path as the node has received it.
     """
 
     type: str
@@ -42,6 +43,7 @@ class ProblemDocument(msgspec.Struct, frozen=True):
     retryable: bool
     definite: bool
     hint: str = ""
+    instance: str = ""
 
 
 def document(routes: Iterable[Route], version: str) -> bytes:

@@ -2,6 +2,7 @@
 
 The members of a response are the fields of its class that are not `internal`, then its properties.
 Named tuples and `array_like` Structs become objects. Bytes beside a field `is_text` are a payload.
+A field in `newer` keeps its default, because a node of the earlier version does not send it.
 """
 
 from __future__ import annotations
@@ -22,10 +23,11 @@ Convert: TypeAlias = Callable[[Any], Any]
 
 
 class ResponseMember(NamedTuple):
-    """A member of a response: its type, and how to get it from an instance of the class."""
+    """A member of a response: its type, how to get it from an instance of the class, and its default."""
 
     type: Any
     get: Convert
+    default: Any = msgspec.NODEFAULT
 
 
 @cache
@@ -34,18 +36,22 @@ def _members_of(kind: Any) -> dict[str, ResponseMember]:
     for name, hint in members_of(kind).items():
         if name == getattr(kind, "flatten", None):
             for inner, member in _members_of(plain[name]).items():
-                members[inner] = ResponseMember(member.type, _inner_getter(name, member.get))
+                members[inner] = member._replace(get=_inner_getter(name, member.get))
         elif "is_text" in plain and plain.get(name) in {bytes, bytes | None}:
             payload = Payload if plain[name] is bytes else OptionalPayload
             members[name] = ResponseMember(payload, _payload_getter(name))
         else:
             members[name] = _member(name, hint)
+    newer = getattr(kind, "newer", ())
+    for one in msgspec.structs.fields(kind) if newer else ():
+        if one.name in newer and one.name in members:
+            members[one.name] = members[one.name]._replace(default=one.default)
     # Members that can be absent have a default, so they must be last.
     return dict(sorted(members.items(), key=lambda item: _can_be_absent(item[1])))
 
 
 def _can_be_absent(member: ResponseMember) -> bool:
-    return msgspec.UnsetType in get_args(member.type)
+    return member.default is not msgspec.NODEFAULT
 
 
 def _payload_getter(name: str) -> Convert:
@@ -59,7 +65,8 @@ def _inner_getter(name: str, get: Convert) -> Convert:
 def _member(name: str, kind: Any) -> ResponseMember:
     get = attrgetter(name)
     shown, convert = response_type(kind)
-    return ResponseMember(shown, get if convert is None else lambda one: convert(get(one)))
+    default = msgspec.UNSET if msgspec.UnsetType in get_args(shown) else msgspec.NODEFAULT
+    return ResponseMember(shown, get if convert is None else lambda one: convert(get(one)), default)
 
 
 def response_type(kind: Any) -> tuple[Any, Convert | None]:
@@ -108,7 +115,7 @@ def struct_of(kind: Any, *others: type[Refusal]) -> Any:
             fields[one.name] += () if one.required else (one.default,)
     for name, member in members.items():
         if _can_be_absent(member):
-            fields[name] = member.type, msgspec.UNSET
+            fields[name] = member.type, member.default
     for other in others:
         for name, member in _members_of(other).items():
             fields.setdefault(name, (member.type | msgspec.UnsetType, msgspec.UNSET))
