@@ -35,7 +35,7 @@ LONG_TEST_S_MAX = 1_200
 
 LONG = re.compile(
     r"""tests/(
-        integration/(?!test_(kills|short_partition)\.py)(?=.*test_)
+        integration/(?!test_(kills|short_partition)\.py|releases/(?!test_upgrades))(?=.*test_)
         | cli/run/test_work
         | client/workers/test_signals
         | dashboard/test_(browser|files|overview)

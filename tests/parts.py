@@ -9,7 +9,7 @@ FLOODS = "floods"
 
 PATHS = {
     "models": r"(api|machine|node|replication|simulation|wire)/",
-    "storage": r"storage/|integration/test_(backups|full_disks|kills|releases|upgrade)",
+    "storage": r"storage/|integration/(releases/|test_(backups|full_disks|kills|upgrade))",
     "gateway": r"(gateway|net)/|test_fuzz|integration/test_(certificates|crowds|limits)",
     "fronts": r"(integration/)?fronts/",
     "sdk": r"(client|django|telemetry|testing)/|integration/(hosts/|testing/|test_sdk)",
