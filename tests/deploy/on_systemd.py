@@ -5,15 +5,19 @@ from __future__ import annotations
 import json
 import re
 import shlex
+import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 import pytest
 
+from coterie.version import __version__
+from tests.deploy.files import ROOT
 from tests.deploy.hosts import booted
 from tests.deploy.manual import MARKS, Application, Shell
 from tests.docs.pages import blocks_of, text_of
+from tests.integration.releases.stored import EARLIER, RELEASES
 
 pytestmark = MARKS
 
@@ -291,6 +295,26 @@ def test_the_script_keeps_edits_and_a_failed_upgrade_keeps_the_version(
     server.run("PIP_FIND_LINKS=/nonexistent deploy/install.py")
     server.follow("systemd.md#restart")
     assert "9.0.0" not in server.follow("systemd.md#wait")
+    assert "hello" in server.run("coterie jobs list mail -o json")
+
+
+@pytest.mark.parametrize("release", EARLIER)
+def test_an_only_node_of_a_release_needs_the_script_and_a_restart(
+    machines: list[Shell], release: str
+) -> None:
+    server = machines[0]
+    sources = subprocess.check_output(["git", "archive", RELEASES[release]], cwd=ROOT)
+    server.run("mkdir ~/old && tar --extract --directory ~/old", sources)
+    server.follow("systemd.md#one", {"deploy/": "~/old/deploy/"})
+    server.run("coterie jobs put mail hello")
+    assert __version__ not in server.follow("systemd.md#wait")
+
+    assert "systemctl restart coterie" in server.follow("systemd.md#upgrade")
+    server.follow("systemd.md#restart")
+    status = server.follow("systemd.md#wait")
+    assert __version__ in status and "coterie upgrade finish" in status
+    server.follow("systemd.md#finish")
+    assert "upgrade finish" not in server.follow("systemd.md#wait")
     assert "hello" in server.run("coterie jobs list mail -o json")
 
 

@@ -51,7 +51,7 @@ NOT_RUN = {
     "tutorials/django.md": 4,  # files of the project in tests/integration/recipes/test_django.py
     "reference/recovery.md": 1,  # the loss of a majority
     # `make deploy-test` runs them, except for the network faults: see tests/deploy/test_cut.py.
-    "systemd.md": 26,
+    "systemd.md": 27,
     "containers.md": 21,
     "openapi.md": 1,  # tests/integration/recipes/test_go.py runs one of the generators
     # the examples run in a cluster without access control, and without Kubernetes

@@ -35,7 +35,7 @@ each_level = pytest.mark.parametrize("level", range(levels.LEAST, levels.LEVEL +
 @each_level
 def test_a_level_keeps_its_commands_fields_and_limits(level: int) -> None:
     """If this fails, a change needs a new level: see api/schema/levels.py. List a new constant in
-    `record_levels.SINCE`. Before the first release with the level, record the change: `make generate`.
+    `record_levels.SINCE`. If no release has the level yet, record the change: `make generate`.
     """
     assert content(level) == file_of(level).read_text()
 

@@ -20,11 +20,15 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+from coterie.version import __version__
+
 ROOT = Path(__file__).parents[3]
 DATA = ROOT / "tests/data/releases"
 
 RELEASES = {"0.6.0": "3ab64e8d"}
 """The commit of each release, oldest first."""
+
+EARLIER = [release for release in RELEASES if release != __version__]
 
 
 def read_json(release: str, name: str) -> Any:

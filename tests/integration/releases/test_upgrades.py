@@ -24,7 +24,7 @@ from tests.integration.releases.programs import (
     lines_of_app,
     lines_of_django,
 )
-from tests.integration.releases.stored import RELEASES, check_out
+from tests.integration.releases.stored import EARLIER, check_out
 
 PAUSE_S = 0.05
 """Between the rounds of a client. Otherwise, the clients would use all processors, and delay the restarts."""
@@ -121,7 +121,7 @@ class Users:
 
 
 @pytest.mark.alone
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", EARLIER)
 async def test_forward_back_forward_and_finish(release: str, tmp_path: Path) -> None:
     """The SDKs of this version run too, because old and new nodes respond side by side."""
     checkout = check_out(release, tmp_path)

@@ -14,7 +14,11 @@ export function withUpgradeHint(
   const sent = call.split("?")[0]!;
   // A proxy has changed the path, so the node's own advice is right.
   if (instance && instance.split("/").length !== sent.split("/").length) return problem;
-  if (code === "not_found" || code === "method_not_allowed" || /^call: expected an operationId/.test(detail))
+  if (
+    code === "not_found" ||
+    code === "method_not_allowed" ||
+    detail.startsWith("call: expected an operationId")
+  )
     return { ...problem, detail: `the node does not have the operation ${name ?? sent}; ${UPGRADE_HINT}` };
   const isUnknown = code === "bad_request" && /is an unknown |is not an operation /.test(detail);
   return isUnknown ? { ...problem, detail: `${detail}; ${UPGRADE_HINT}` } : problem;
