@@ -15,7 +15,7 @@ import { parseEndpoints, shuffled } from "../src/platform/endpoints.js";
 import { createPlatform } from "../src/platform/node.js";
 import { createLookup } from "../src/platform/resolver.js";
 import { mayCloseChannel } from "../src/rpc/channel.js";
-import { Connection } from "../src/rpc/connection.js";
+import { Connection, throwIfError } from "../src/rpc/connection.js";
 import { serverSentEvents } from "../src/rpc/http.js";
 import { Link } from "../src/rpc/link.js";
 import type { Attempt } from "../src/rpc/transport.js";
@@ -450,4 +450,17 @@ test("a new client connects once to each endpoint, and keeps one connection", as
   await using client = new Client({ endpoints });
   await client.call("getLock", { name: "a" });
   assert.deepEqual({ connections, kept }, { connections: 3, kept: 1 });
+});
+
+test("only a changed path is blamed on a proxy", () => {
+  const advice = /^the node does not have the operation getTube; .*upgrade the nodes$/;
+  for (const [problem, message] of [
+    [{ code: "bad_request", detail: "call: expected an operationId of" }, advice],
+    [{ code: "not_found", detail: "a proxy" }, advice],
+    [{ code: "not_found", detail: "a proxy", instance: "/v1/tubes/a/b" }, /^a proxy$/],
+    [{ code: "bad_request", detail: "ttl: is too short" }, /^ttl: is too short$/],
+  ] as const) {
+    const refusal = reply(404, { ...problem, definite: true });
+    assert.throws(() => throwIfError(refusal, operation("getTube", { tube: "a/b" })), { message });
+  }
 });
