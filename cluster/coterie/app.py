@@ -104,7 +104,8 @@ def serve(config: Config) -> int:
         check_format(config.data)
         disk = OsDisk(config.data)
     except (EngineFault, UnsupportedAiohttp, OtherFormat, DiskLocked, OSError) as error:
-        log.error("cannot start", reason=str(error))
+        # The steps for an earlier format have several lines, but an entry of the log has one.
+        log.error("cannot start", reason=str(error).replace("\n ", " |"))
         return EXIT_DATA
     except DiskFailed as error:
         why = reason_of(error.__cause__) if isinstance(error.__cause__, OSError) else str(error)

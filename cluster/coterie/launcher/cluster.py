@@ -401,7 +401,9 @@ class LocalCluster:
             folders = sorted(str(file.parent) for file in self.folder.glob("n*/identity"))
             serve = f"coterie serve --config {shlex.quote(str(self.folder))}/NODE.toml"
             # `coterie dev` would found an empty cluster, in which no backup can be restored.
-            refusal = OtherFormat(error.found, f"start each node of this version: {serve}")
+            # Its old versions wrote a setting that no longer exists.
+            start = f"delete front_session_lock from each NODE.toml, and start each node of this version: {serve}"
+            refusal = OtherFormat(error.found, start)
             raise CannotStart(
                 f"{self.folder}: {refusal}\nTo start again without the data, run: rm -r {shlex.join(folders)}"
             ) from None

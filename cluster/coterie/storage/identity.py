@@ -49,9 +49,10 @@ class OtherFormat(IdentityMismatch):
                 "to keep the data:\n"
                 f"  1. stop the clients, and start the nodes with commit {LAST_COMMITS[found]} of Coterie\n"
                 "  2. run with that commit: coterie backup old.backup\n"
-                f"  3. stop the nodes, move their data folders aside, and {start}\n"
+                f"  3. stop the nodes, and move their data folders aside; then {start}\n"
                 "  4. run: coterie init --from-backup old.backup --keep-tokens all\n"
-                "  5. run: coterie upgrade finish"
+                "  5. run: coterie upgrade finish\n"
+                "  6. upgrade the clients, as CHANGELOG.md describes, and start them"
             )
         super().__init__(
             f"the data folder {describe_format(found)}, and was left unchanged; {self.advice}"
