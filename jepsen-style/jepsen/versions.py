@@ -6,14 +6,25 @@ way: `pip install --target`.
 
 from __future__ import annotations
 
+import ast
 import shutil
 from pathlib import Path
+from typing import NamedTuple
 
 import coterie
 from coterie.api.schema.levels import LEVEL
 
-Change = tuple[str, str, str]
-"""A file, a text in it, and its replacement."""
+
+class Members(NamedTuple):
+    """Lines to add at the end of a class, after any fields that it has got meanwhile."""
+
+    file: str
+    name: str
+    lines: tuple[str, ...]
+
+
+Change = tuple[str, str, str] | Members
+"""A file, a text in it, and its replacement; or new members of a class."""
 
 
 def _after(file: str, text: str, *lines: str) -> Change:
@@ -21,23 +32,24 @@ def _after(file: str, text: str, *lines: str) -> Change:
     return file, f"{text}\n", "\n".join([text, *lines, ""])
 
 
-def _newer(*fields: str) -> str:
-    return f"    newer = {dict.fromkeys(fields, LEVEL + 1)}"
+def _fields(file: str, name: str, *fields: str) -> Members:
+    """Return the change that adds fields of the next level to a class, such as `link: str = ""`."""
+    levels = {field.partition(":")[0]: LEVEL + 1 for field in fields}
+    return Members(file, name, (*fields, f"newer = locals().get('newer', {{}}) | {levels}"))
 
 
 _NEW_SETTING: tuple[Change, ...] = (
-    _after(
+    _fields("api/semaphores.py", "SetSemaphore", "link: Name | None = None", "named: Named = 0"),
+    Members("api/semaphores.py", "SetSemaphore", ('settings = Settings("link")',)),
+    (
         "api/semaphores.py",
-        'keep its limit")] = False',
-        "    link: Name | None = None",
-        "    named: Named = 0",
-        '    settings = Settings("link")',
-        _newer("link", "named"),
-        "class SetSemaphoreBody(Body, frozen=True):",
-        '    "Create a semaphore, or change it."',
-        "    limit: Limit",
-        "    only_new: bool = False",
-        "    link: Name | None = KEEP",
+        "class DeleteSemaphore(",
+        """class SetSemaphoreBody(Body, frozen=True):
+    "Create a semaphore, or change it."
+    limit: Limit
+    only_new: bool = False
+    link: Name | None = KEEP
+class DeleteSemaphore(""",
     ),
     _after(
         "api/semaphores.py",
@@ -45,7 +57,7 @@ _NEW_SETTING: tuple[Change, ...] = (
         "from coterie.api.schema.operations import Body",
         "from coterie.api.schema.settings import KEEP, Named, Settings",
     ),
-    _after("api/semaphores.py", "    more_holders: int = 0", "    link: str | None = None"),
+    _fields("api/semaphores.py", "SemaphoreView", "link: str | None = None"),
     (
         "api/semaphores.py",
         "SemaphoreSet, QueueFull)",
@@ -64,13 +76,8 @@ _NEW_SETTING: tuple[Change, ...] = (
         "    },",
         '    makers={"PUT /v1/semaphores/{name}": set_semaphore},',
     ),
-    _after("machine/primitives/semaphores.py", "    held: int = 0", "    link: str | None = None"),
-    _after(
-        "machine/primitives/semaphores.py",
-        '    principal: str = ""\n',
-        "    link: str | None = None",
-        _newer("link"),
-    ),
+    Members("machine/primitives/semaphores.py", "Semaphore", ("link: str | None = None",)),
+    _fields("machine/primitives/semaphores.py", "_SemaphoreRecord", "link: str | None = None"),
     _after(
         "machine/primitives/semaphores.py", "- len(holders),", "            link=semaphore.link,"
     ),
@@ -83,16 +90,11 @@ _NEW_SETTING: tuple[Change, ...] = (
 """An existing semaphore can get a `link`. It is the first setting of its command."""
 
 _NEW_FIELD_OF_A_VALUE: tuple[Change, ...] = (
-    _after(
-        "api/jobs.py",
-        "    delay_max_ms: JobLengthMs | None = None",
-        "    jitter: bool | None = None",
-        _newer("jitter"),
-    ),
+    _fields("api/jobs.py", "Retry", "jitter: bool | None = None"),
     _after("api/jobs.py", '"failed_blocks_group",', '        "retry.jitter",'),
     _after("api/schedules.py", '"delay_ms", "delay_max_ms")),', '        "job.retry.jitter",'),
-    _after("api/jobs.py", "RetryDelayMax | None = None", "    jitter: bool | None = None"),
-    _after("api/jobs.py", "RetryDelayMax | None = KEEP", "    jitter: bool | None = KEEP"),
+    Members("api/jobs.py", "RetryRule", ("jitter: bool | None = None",)),
+    Members("api/jobs.py", "RetrySettings", ("jitter: bool | None = KEEP",)),
     ("gateway/routes/jobs.py", '"delay_max")', '"delay_max"), rule.jitter'),
 )
 """`Retry` has a field `jitter`. It is inside commands, outcomes and records, and is a further setting of tubes and schedules."""
@@ -102,23 +104,8 @@ LATER: tuple[Change, ...] = (
     *_NEW_FIELD_OF_A_VALUE,
     ("api/schema/levels.py", f"\nLEVEL = {LEVEL}\n", f"\nLEVEL = {LEVEL + 1}\n"),
     # A new field of a command and of an outcome.
-    (
-        "api/locks.py",
-        "    after_ms: AfterMs = 0\n",
-        f"""    after_ms: AfterMs = 0
-    reason: Name | None = None
-    newer = {{"reason": {LEVEL + 1}}}
-""",
-    ),
-    (
-        "api/locks.py",
-        "\n\nclass GrantedLock(",
-        f"""    reason: str | None = None
-    newer = {{"reason": {LEVEL + 1}}}
-
-
-class GrantedLock(""",
-    ),
+    _fields("api/locks.py", "ReleaseLock", "reason: Name | None = None"),
+    _fields("api/locks.py", "LockReleased", "reason: str | None = None"),
     (
         "machine/primitives/locks/locks.py",
         "return LockReleased(name)",
@@ -165,13 +152,22 @@ def copy_with(folder: Path, changes: tuple[Change, ...]) -> Path:
     package = folder / "coterie"
     source = Path(coterie.__file__).parent
     shutil.copytree(source, package, ignore=shutil.ignore_patterns("__pycache__"))
-    for name, old, new in changes:
-        file = package / name
-        text = file.read_text(encoding="utf-8")
-        assert text.count(old) == 1, (
-            f"cannot build another version for this test: {old!r} occurs {text.count(old)} times in "
-            f"cluster/coterie/{name}; expected once. If you have edited that file, your change is "
-            "probably fine: adapt this text in jepsen-style/jepsen/versions.py, or in the test that passes it"
-        )
-        file.write_text(text.replace(old, new), encoding="utf-8")
+    for change in changes:
+        file = package / change[0]
+        file.write_text(_changed(file.read_text(encoding="utf-8"), change), encoding="utf-8")
     return folder
+
+
+def _changed(text: str, change: Change) -> str:
+    if isinstance(change, Members):
+        [kind] = (one for one in ast.parse(text).body if getattr(one, "name", "") == change.name)
+        lines = text.splitlines(keepends=True)
+        lines[kind.end_lineno : kind.end_lineno] = (f"    {line}\n" for line in change.lines)
+        return "".join(lines)
+    name, old, new = change
+    assert text.count(old) == 1, (
+        f"cannot build another version for this test: {old!r} occurs {text.count(old)} times in "
+        f"cluster/coterie/{name}; expected once. If you have edited that file, your change is "
+        "probably fine: adapt this text in jepsen-style/jepsen/versions.py, or in the test that passes it"
+    )
+    return text.replace(old, new)
