@@ -10,7 +10,7 @@ export function withUpgradeHint(
   problem: ProblemDocument,
   { call, name }: { call: string; name?: string },
 ): ProblemDocument {
-  const { code, detail, instance } = problem;
+  const { code, detail = "", instance } = problem as Partial<ProblemDocument>;
   const sent = call.split("?")[0]!;
   // A proxy has changed the path, so the node's own advice is right.
   if (instance && instance.split("/").length !== sent.split("/").length) return problem;
