@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -65,8 +66,12 @@ def found_with_a_crash(name: str, backup: bytes, stop_at: int | None) -> range:
 
 @pytest.mark.parametrize("name", ["n1", "n2"], ids=["founder", "peer"])
 @pytest.mark.parametrize("restores", [False, True], ids=["new", "restored"])
-def test_a_crash_at_each_step_of_founding(name: str, restores: bool) -> None:
+def test_a_crash_at_each_step_of_founding(
+    name: str, restores: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """At each disk operation, mostly with a power loss. The operator only repeats `init`."""
+    # Each restore collects garbage, which is slow after thousands of other tests in this process.
+    monkeypatch.setattr("coterie.node.recovery.gc", SimpleNamespace(collect=lambda: None))
     backup = backup_of(Machine()) if restores else b""
     operations = found_with_a_crash(name, backup, None)
     assert len(operations) > 5

@@ -81,7 +81,7 @@ def run_in(changes: tuple[Change, ...], folder: Path, tests: str) -> str:
     ).stdout
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.long
 def test_a_later_version_passes_these_tests(tmp_path: Path) -> None:
     """It has a new setting, and new fields in a command, an outcome, a record and a value."""
     output = run_in(LATER, tmp_path, "a_level_keeps")
