@@ -8,7 +8,7 @@ FLOODS = "floods"
 """The part of the tests with the mark `floods`, in any file."""
 
 PATHS = {
-    "models": r"(api|machine|node|replication|simulation|wire)/",
+    "models": r"(api|machine|node|replication|simulation|swarm|wire)/",
     "storage": r"storage/|integration/(releases/|test_(backups|full_disks|kills|upgrade))",
     "gateway": r"(gateway|net)/|test_fuzz|integration/test_(certificates|crowds|limits)",
     "fronts": r"(integration/)?fronts/",

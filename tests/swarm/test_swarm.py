@@ -20,12 +20,13 @@ from tests.walks import scaled
 
 
 @pytest.mark.timeout(1_200)
-def test_the_laws_hold_for_every_command_and_field() -> None:
+@pytest.mark.parametrize("seeds", [30, pytest.param(120, marks=pytest.mark.long)])
+def test_the_laws_hold_for_every_command_and_field(seeds: int) -> None:
     """Each command succeeds at least once with each of its fields. If a new one does not, `commands.py`
     needs to know how to choose its values.
     """
     unused = UnusedFields()
-    plain_seeds = scaled(120)
+    plain_seeds = scaled(seeds)
     for seed in range(plain_seeds + 300):
         if seed >= plain_seeds and not unused.left:
             break
