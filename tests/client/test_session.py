@@ -850,7 +850,7 @@ async def test_a_lost_session_is_closed_after_the_outage(
     server: ProxiedNode, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cluster's clock stands still during the outage, so its TTL would start again."""
-    monkeypatch.setattr("coterie.client.leases.session.CLOSE_PAUSE_S", 0.01)
+    monkeypatch.setattr("coterie.client.rpc.connection.REPEAT_PAUSE_MS", 10)
 
     async def no_leader(_: str) -> web.Response:
         return problem("no_leader")

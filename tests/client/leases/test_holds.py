@@ -327,3 +327,13 @@ def test_a_refused_end_of_a_turn_is_reported(coterie: VirtualCluster) -> None:
     fifo.create()
     with pytest.raises(LockLost), fifo.turn():
         coterie.fail_next("forbidden", on="/done")
+
+
+def test_the_close_of_a_session_outlasts_the_rotation_of_an_access_token(
+    coterie: VirtualCluster,
+) -> None:
+    client = coterie.client()
+    with client.session(ttl="1h") as session:
+        session.lock("x").acquire()
+        coterie.fail_next("access_token_invalid", on="/close")
+    assert client.lock("x", wait="1m").acquire()

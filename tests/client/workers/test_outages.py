@@ -60,7 +60,7 @@ class Outage(InterceptedClient):
 
 @pytest.fixture(autouse=True)
 def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "TOKEN_PAUSE_MS", 1)
+    monkeypatch.setattr(connection, "REPEAT_PAUSE_MS", 1)
     monkeypatch.setattr(attempts, "STOP_WAIT_S", 0)
 
 
@@ -187,7 +187,7 @@ async def test_in_an_outage_the_repeats_take_turns(
     client: Outage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """When the cluster serves one of them, the others follow without a pause."""
-    monkeypatch.setattr(connection, "TOKEN_PAUSE_MS", 200)
+    monkeypatch.setattr(connection, "REPEAT_PAUSE_MS", 200)
     await client.tube("t").put_many(["x"] * 99, ttr="1h", keep="1h")
 
     async def handle(_: AsyncJob) -> int:
