@@ -17,7 +17,9 @@ from django.core.management import CommandError, call_command
 from django.db import connection
 
 from coterie.client.rpc import operations
+from coterie.client.sync.mixins import inner_of
 from coterie.client.workers import supervisor
+from coterie.client.workers.service import has_functions
 from coterie.django.backend import _shared_client
 from coterie.django.compat import signals
 from coterie.testing.virtual import VirtualCluster
@@ -83,7 +85,7 @@ def test_the_first_interruption_decides(
         finally:
             shop.may_end.set()
         assert shop.steps.get(timeout=DEADLINE_S) == "cleaned up"
-    until(lambda: tube.job(1).state != "reserved" and not worker.has_running_tasks)
+    until(lambda: tube.job(1).state != "reserved" and not has_functions(inner_of(worker)))
     job = tube.job(1)
     if "loss" in reasons:
         assert job.state == "failed"
@@ -105,7 +107,7 @@ def test_a_plain_task_in_a_thread_continues_and_is_done(
         with working(backend) as worker:
             assert shop.steps.get(timeout=DEADLINE_S) == "started"
             worker.stop(grace=0)
-        assert (worker.has_running_tasks, tube.job(1).state) == (True, "reserved")
+        assert (has_functions(inner_of(worker)), tube.job(1).state) == (True, "reserved")
     finally:
         shop.may_end.set()
     until(lambda: tube.job(1).state == "done")
@@ -131,7 +133,7 @@ def test_an_async_task_has_ended_only_when_its_thread_has(
             until(lambda: shop.steps.get(timeout=DEADLINE_S) == "started")
             worker.stop(grace=0)
         assert shop.steps.get(timeout=DEADLINE_S) == "interrupted"
-        assert (worker.has_running_tasks, tube.job(1).state) == (True, "reserved")
+        assert (has_functions(inner_of(worker)), tube.job(1).state) == (True, "reserved")
     finally:
         shop.may_end.set()
     until(lambda: tube.job(1).state == "ready")

@@ -20,13 +20,13 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.responses import JobView
 from coterie.client.rpc.result_ids import KEY_LENGTH, KeyedJob, job_in
-from coterie.client.sync.client import Client
+from coterie.client.sync.client import Client, Worker
 from coterie.django import compat, in_tests, outbox, results
 from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
 from coterie.django.relay import Relay
-from coterie.django.worker import TaskWorker
+from coterie.django.worker import task_worker
 from coterie.errors import JobNotFound
 
 # How often `get_result` looks whether a task has left the outbox.
@@ -151,13 +151,13 @@ class CoterieBackend(compat.BaseTaskBackend):
                 )
         raise compat.exceptions.TaskResultDoesNotExist(result_id)
 
-    def worker(self, queues: Sequence[str], concurrency: int = 1) -> TaskWorker:
+    def worker(self, queues: Sequence[str], concurrency: int = 1) -> Worker:
         """Return a worker that runs the tasks of some queues in threads.
 
         Raises:
             ValueError: a queue is not one of QUEUES.
         """
-        return TaskWorker(self.config, self.client, type(self), queues, concurrency)
+        return task_worker(self.config, self.client, type(self), queues, concurrency)
 
     def _committed_result(self, result_id: str, wait_ms: int) -> Any:
         """Return the result of a task, or None. A row is deleted after its put, so read the outbox first."""

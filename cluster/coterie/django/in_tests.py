@@ -15,9 +15,10 @@ from django.db import transaction
 from django.utils import timezone
 
 from coterie.client.rpc.process_name import process_name
+from coterie.client.workers.decisions import Ended, Rules, decide, ended_by
 from coterie.django import results
 from coterie.django.compat import Status, exceptions, normalize_json, signals
-from coterie.django.worker import TaskContext
+from coterie.django.worker import TaskContext, send_failure
 
 # Both are by result id. Django makes a backend for each thread, and a live server test has several threads.
 _RESULTS: dict[str, Any] = {}
@@ -87,16 +88,17 @@ def _run(sender: type, result: Any) -> None:
     context = TaskContext(task_result=result, created_at=created_at, due_at=created_at)
     args = [context, *result.args] if task.takes_context else result.args
     try:
-        value = normalize_json(task.call(*args, **result.kwargs))
+        ended = Ended("returned", result=normalize_json(task.call(*args, **result.kwargs)))
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # noqa: BLE001 - it is the outcome
-        failed = _RESULTS[result.id] = results.failed(result, error)
-        # Django's own receiver logs the current exception, so send the signal inside this block.
-        signals.task_finished.send(sender, task_result=failed)
-    else:
+        ended = ended_by(error)
+    if decide(ended, Rules(is_last=True)) == "done":
         done = _update(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
-        signals.task_finished.send(sender, task_result=results.with_value(done, value))
+        signals.task_finished.send(sender, task_result=results.with_value(done, ended.result))
+    elif ended.error is not None:
+        failed = _RESULTS[result.id] = results.failed(result, ended.error)
+        send_failure(signals.task_finished.send, sender, failed, ended.error)
 
 
 def _update(result: Any, **changes: object) -> Any:

@@ -22,9 +22,9 @@ from coterie.api.schedules import OverlapRule
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import ms_of
 from coterie.api.schema.fields import is_printable_name
-from coterie.client.functions import unknown_jobs
 from coterie.client.functions.declarations import schedule_prefix
-from coterie.client.workers.calls import ErrorClasses, checked_error_classes
+from coterie.client.workers import unknown_jobs
+from coterie.client.workers.decisions import ErrorClasses, checked_error_classes
 from coterie.django.compat import tasks
 from coterie.django.discovery import find_tasks
 

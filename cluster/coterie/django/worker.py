@@ -1,10 +1,10 @@
-"""Run the tasks of jobs."""
+"""The worker of a backend: that of an app (`client/functions/dispatch.py`), with a table of tasks."""
 
 from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -16,33 +16,25 @@ from django.core.cache import caches, close_caches
 from django.db import close_old_connections, connections
 from django.utils import timezone
 
-from coterie.api.schema.durations import Length, ms_of
-from coterie.client.functions import unknown_jobs
+from coterie.api.schema.durations import ms_of, optional_ms
+from coterie.client.functions.dispatch import table_worker
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import current_call
 from coterie.client.rpc.process_name import process_name
-from coterie.client.sync.client import Client, Job
-from coterie.client.sync.mixins import inner_of
+from coterie.client.sync.client import Client, Job, Worker
+from coterie.client.sync.mixins import handle_for, inner_of
 from coterie.client.sync.portal import is_gevent
-from coterie.client.workers.attempts import use_time_limits
-from coterie.client.workers.calls import GiveUp, is_lost_lock, is_retried
-from coterie.client.workers.service import GRACE, has_functions
-from coterie.client.workers.worker import (
-    before_run,
-    limit_work,
-    name_limited_threads,
-    use_empty_contexts,
-)
+from coterie.client.workers.calls import Plan
+from coterie.client.workers.decisions import Ended, Rules
+from coterie.client.workers.worker import setup_of
 from coterie.django import results
 from coterie.django.calls import Call, bind, call_in
 from coterie.django.compat import Status, normalize_json, signals, tasks
 from coterie.django.interruptions import call_task
 from coterie.django.options import Config
 from coterie.errors import CoterieError
-
-_GIVEN_UP = "%s has failed, and is not retried"
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -58,91 +50,77 @@ class TaskContext(tasks.TaskContext):  # type: ignore[name-defined]  # of either
     due_at: datetime
 
 
-class TaskWorker:
-    """Runs the tasks of some queues in threads. The command `coterie_worker` passes them to child processes.
+def task_worker(
+    config: Config, client: Client, sender: type, queues: Sequence[str], concurrency: int
+) -> Worker:
+    """Return a worker that runs the tasks of some queues in threads. `coterie_worker` passes them to child processes.
 
     Args:
         sender: the sender of Django's signals.
 
-    Attributes:
-        job_worker: the worker of the SDK that takes their jobs.
-
     Raises:
         ValueError: a queue is not one of QUEUES.
     """
+    for queue in queues:
+        if not config.allows(queue):
+            raise ValueError(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
+    # Import the tasks now, so that a broken module stops the worker before it takes a job.
+    found = config.tasks
+    limited = [
+        path
+        for path, task in found.items()
+        if not iscoroutinefunction(task.func)
+        and any(config.options_of(queue, path).time_limit for queue in queues)
+    ]
+    table, tubes = _Tasks(config, client, sender), [*map(config.tube, queues)]
+    worker = table_worker(client, tubes, concurrency, table.plan_of, limited)
+    setup_of(inner_of(worker)).preparations.append(partial(LOG.info, "found %d tasks", len(found)))
+    return worker
 
-    def __init__(
-        self, config: Config, client: Client, sender: type, queues: Sequence[str], concurrency: int
-    ) -> None:
-        for queue in queues:
-            if not config.allows(queue):
-                raise ValueError(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
-        # Import the tasks now, so that a broken module stops the worker before it takes a job.
-        found = config.tasks
+
+class _Tasks:
+    """The table of a backend. Around each task, it sends Django's signals, and resets the connections."""
+
+    def __init__(self, config: Config, client: Client, sender: type) -> None:
         self._config, self._client, self._sender = config, client, sender
         self._thread = threading.local()
-        self.job_worker = client.worker(
-            *map(config.tube, queues), handle=self._handle, concurrency=concurrency
-        )
-        inner = inner_of(self.job_worker)
-        before_run(inner, partial(LOG.info, "found %d tasks", len(found)))
-        use_empty_contexts(inner)
-        use_time_limits(inner, self._limit_ms_of)
-        limited = [
-            path
-            for path, task in found.items()
-            if not iscoroutinefunction(task.func)
-            and any(config.options_of(queue, path).time_limit for queue in queues)
-        ]
-        name_limited_threads(inner, limited)
 
-    def limit(self, *, max_tasks: int | None = None, batch: bool = False) -> None:
-        """Let `run` return after a number of attempts, or when no task is ready or in progress."""
-        limit_work(inner_of(self.job_worker), max_jobs=max_tasks, burst=batch)
-
-    def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
-        """Run tasks until `stop` or a signal, as `Worker.run` of the client.
-
-        Raises:
-            RuntimeError: a task still runs a minute after its time limit, or a child process cannot start.
-        """
-        self.job_worker.run(signals=signals, grace=grace)
-
-    @property
-    def has_running_tasks(self) -> bool:
-        """Whether a task is in progress, which is possible after `run`."""
-        return has_functions(inner_of(self.job_worker))
-
-    def stop(self, *, grace: Length | None = None) -> None:
-        """Start no further task, and interrupt the running ones after `grace`, as `Worker.stop`."""
-        self.job_worker.stop(grace=grace)
-
-    def _limit_ms_of(self, job: AsyncJob) -> int | None:
+    def plan_of(self, inner: AsyncJob) -> Plan:
+        """Return how to run the task of a job."""
         try:
-            path = call_in(job.body).task
-        except ValueError:
-            # The handler gives this job up.
-            return None
-        queue = job.tube.removeprefix(self._config.options.prefix)
-        limit = self._config.options_of(queue, path).time_limit
-        return None if limit is None else ms_of(limit)
-
-    def _handle(self, job: Job) -> object:
-        """Return the result of a job, or release it, or give it up."""
-        try:
-            call = call_in(job.body)
+            call = call_in(inner.body)
         except ValueError as error:
-            _give_up(job, error)
-            return None
-        try:
-            task = results.task_of(self._config, job, call)
-            if call.fits_signature:
-                bind(task, call.args, call.kwargs)
-        except (LookupError, TypeError) as error:
-            self._postpone(job, error)
-            return None
+            invalid = Ended("unrepeatable", error)
+            return Plan(lambda _: invalid)
+        job, config = handle_for(Job, inner, self._client), self._config
+        options = config.options_of(job.tube.removeprefix(config.options.prefix), call.task)
+        # The `TaskResult`, once the task is found.
+        result: Any = None
+
+        def handle(_: AsyncJob) -> object:
+            nonlocal result
+            try:
+                result = self._running_result(job, call)
+            except (LookupError, TypeError) as error:
+                timeout_ms = ms_of(config.options.unknown_task_timeout)
+                return Ended("unrepeatable", error, waits_ms=timeout_ms)
+            return self._run(job, call, result, may_have_timed_out=job.failures > options.retries)
+
+        rules = Rules(
+            options.retried_errors(),
+            has_retry=job.failures < options.retries,
+            is_last=job.failures + 1 == job.max_failures,
+        )
+        limit_ms = optional_ms(options.time_limit, "TIME_LIMIT")
+        return Plan(handle, limit_ms, rules, lambda error: self._report_failure(job, result, error))
+
+    def _running_result(self, job: Job, call: Call) -> Any:
+        """Return the `TaskResult` of a task that starts; raise `LookupError` or `TypeError` if this version cannot run it."""
+        task = results.task_of(self._config, job, call)
+        if call.fits_signature:
+            bind(task, call.args, call.kwargs)
         id, now = results.result_id(job.tube, job.key, job.id), timezone.now()
-        result = replace(
+        return replace(
             results.new_result(self._config, task, id, call),
             status=Status.RUNNING,
             enqueued_at=call.enqueued_at
@@ -151,12 +129,27 @@ class TaskWorker:
             last_attempted_at=now,
             worker_ids=results.worker_ids(self._earlier_attempts(job) + 1, process_name()),
         )
+
+    def _run(self, job: Job, call: Call, result: Any, *, may_have_timed_out: bool) -> Ended | None:
+        """Run a task, and save its result in the current call."""
+        task = result.task
+        context = [_context_of(job, call, result)] if task.takes_context else []
         # An async task has an event loop of its own, to which a connection may belong.
         if not iscoroutinefunction(task.func):
             self._reuse_backends()
         close_old_connections()
         try:
-            return self._attempt(job, call, result)
+            if may_have_timed_out:
+                self._raise_if_timed_out(job)
+            signals.task_started.send(self._sender, task_result=result)
+            function = partial(task.func, *context, *result.args, **result.kwargs)
+            done = call_task(hold_of(inner_of(job)), function, partial(_save, result))
+            if isinstance(done, Exception):
+                # The work is done, and must not be repeated because of its value.
+                return Ended("unrepeatable", done)
+            # An error of a receiver must not repeat the task.
+            signals.task_finished.send_robust(self._sender, task_result=done)
+            return None
         finally:
             _reset_connections()
 
@@ -178,56 +171,16 @@ class TaskWorker:
                 return self._client.tube(job.tube).job(job.id).failures
         return job.failures
 
-    def _postpone(self, job: Job, error: Exception) -> None:
-        """Leave a job to the workers of another version, unless it has waited too long for them."""
-        timeout_ms = ms_of(self._config.options.unknown_task_timeout)
-        delay_ms = unknown_jobs.next_delay_ms(self._client, job, timeout_ms)
-        if delay_ms is None:
-            _give_up(job, error)
-            return
-        if delay_ms <= unknown_jobs.FIRST_DELAY_MS:
-            LOG.warning("%s waits for a worker of another version: %s", job, error)
-        job.release(delay=delay_ms / 1_000)
-
-    def _attempt(self, job: Job, call: Call, result: Any) -> object:
-        task, hold = result.task, hold_of(inner_of(job))
-        options = self._config.options_of(task.queue_name, task.module_path)
-        context = [_context_of(job, call, result)] if task.takes_context else []
-        try:
-            if job.failures > options.retries:
-                self._raise_if_timed_out(job)
-            signals.task_started.send(self._sender, task_result=result)
-            function = partial(task.func, *context, *result.args, **result.kwargs)
-            returned = call_task(hold, function, partial(_save, result))
-        except BaseException as error:
-            may_retry = job.failures < options.retries or is_lost_lock(error)
-            is_last = not may_retry or job.failures + 1 == job.max_failures
-            if is_last or not is_retried(error, options.retried_errors(), hold):
-                report = partial(self._report_failure, job, result, error)
-                current_call().give_up = GiveUp(error, report)
-            raise
-        if isinstance(returned, Exception):
-            # The work is done, and must not be repeated because of its value.
-            self._report_failure(job, result, returned)
-            job.fail(error=returned)
-            return None
-        done, stored = returned
-        self._send_finished(done)
-        return stored
-
     def _report_failure(self, job: Job, result: Any, error: BaseException) -> None:
-        """Send the signal for a task that has failed for good, and log it."""
-        # The context of the error has the caches of the task's thread, which may already run the next task.
-        self._reuse_backends()
-        failed = results.failed(result, error)
-        try:
-            # Django's own receiver logs the current exception.
-            raise error
-        except BaseException:  # noqa: BLE001 - raised above
-            self._send_finished(failed)
-        _reset_connections()
-        if not _django_prints_errors():
-            LOG.error(_GIVEN_UP, job, exc_info=error)
+        """Send the signal for a task that has failed for good, unless it is unknown, and log it."""
+        if result is not None:
+            # The context of the error has the caches of the task's thread, which may already run the next task.
+            self._reuse_backends()
+            failed = results.failed(result, error)
+            send_failure(signals.task_finished.send_robust, self._sender, failed, error)
+            _reset_connections()
+        if result is None or not _django_prints_errors():
+            LOG.error("%s has failed, and is not retried", job, exc_info=error)
 
     def _raise_if_timed_out(self, job: Job) -> None:
         """Raise the error of a previous attempt that was killed or hung after its time limit, and could not give the job up."""
@@ -236,9 +189,15 @@ class TaskWorker:
             if last is not None and last.type == TimeoutError.__name__:
                 raise TimeoutError(last.message)
 
-    def _send_finished(self, result: Any) -> None:
-        """Send the signal. An error of a receiver must not repeat the task."""
-        signals.task_finished.send_robust(self._sender, task_result=result)
+
+def send_failure(
+    send: Callable[..., object], sender: type, failed: Any, error: BaseException
+) -> None:
+    """Send `task_finished` for a failure. Django's own receiver logs the current exception, so raise the error again."""
+    try:
+        raise error
+    except BaseException:  # noqa: BLE001 - raised above
+        send(sender, task_result=failed)
 
 
 def _reset_connections() -> None:
@@ -265,8 +224,8 @@ def _context_of(job: Job, call: Call, result: Any) -> TaskContext:
     return TaskContext(task_result=result, created_at=created_at, due_at=due_at)
 
 
-def _save(result: Any, value: object) -> tuple[Any, object] | Exception:
-    """Return the successful `TaskResult` and the result of its job, or the reason why the value cannot be stored.
+def _save(result: Any, value: object) -> Any:
+    """Return the successful `TaskResult`, or the reason why the value cannot be stored.
 
     From now on, the job is done even if its process is killed while it waits for a thread or a receiver.
     """
@@ -275,13 +234,10 @@ def _save(result: Any, value: object) -> tuple[Any, object] | Exception:
         stored = results.job_result(results.with_value(done, normalize_json(value)))
     except Exception as error:  # noqa: BLE001 - it is the outcome
         return error
-    current_call().save_result(stored)
-    return done, stored
-
-
-def _give_up(job: Job, error: BaseException) -> None:
-    LOG.error(_GIVEN_UP, job, exc_info=error)
-    job.fail(error=error)
+    call = current_call()
+    assert call is not None
+    call.save_result(stored)
+    return done
 
 
 def _django_prints_errors() -> bool:

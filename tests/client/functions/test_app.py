@@ -29,7 +29,7 @@ from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.retry import Policy
 from coterie.client.sync.mixins import inner_of
-from coterie.client.workers.worker import log_each_job
+from coterie.client.workers.worker import setup_of
 from coterie.errors import Definite, DuplicateKey, Forbidden, Timeout
 from coterie.testing import ProcessCluster, VirtualCluster, allow_endpoints
 from tests.docs.pages import ROOT
@@ -514,7 +514,7 @@ def test_a_body_forges_no_line_in_the_log(
     if "note" not in body:
         delays_s_of(coterie, app, job)
     worker = app.worker(burst=True)
-    log_each_job(inner_of(worker))
+    setup_of(inner_of(worker)).logs_each_job = True
     worker.run()
     messages = [each.getMessage() for each in caplog.records]
     assert any("\\x1b[2J\\njob 7" in each for each in messages)

@@ -31,7 +31,7 @@ START = """
 import os, pathlib
 from coterie.launcher import children
 if hasattr(children, "parent"):  # Not on Windows.
-    children.parent.KILL_AFTER_MS = int(os.environ["KILL_AFTER_MS"])
+    children.process.KILL_AFTER_MS = int(os.environ["KILL_AFTER_MS"])
 exec(pathlib.Path("at_import.py").read_text())
 import functions
 LIMIT, RETRY_ON = os.environ.get("LIMIT"), os.environ.get("RETRY_ON")

@@ -34,7 +34,7 @@ def test_a_call_that_blocks_is_interrupted_at_its_line(project: Project) -> None
 
 def test_a_loop_in_c_is_killed_after_its_limit(project: Project, coterie: VirtualCluster) -> None:
     job = project.put("loops_in_c", max_failures=1 if project.kind == "app" else 25)
-    project.at_import("children.parent.DUMP_AFTER_MS = 0")
+    project.at_import("children.process.DUMP_AFTER_MS = 0")
     project.start(LIMIT="2s", KILL_AFTER_MS="2000")
     view = project.until_free(job)
     assert (view.last_error.type, " in loops_in_c" in view.traceback) == ("TimeoutError", True)

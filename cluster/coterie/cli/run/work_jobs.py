@@ -13,7 +13,7 @@ import shutil
 import signal
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from coterie.client.jobs import AsyncJob
     from coterie.client.leases.held import Attempt
     from coterie.client.rpc.payloads import CommandFailed
+    from coterie.client.workers.decisions import Ended
     from coterie.client.workers.runner import AsyncRunner
     from coterie.client.workers.worker import AsyncWorker
 
@@ -151,7 +152,7 @@ def command(tube: str, on_error: Literal["release", "fail"], **common: Any) -> N
     """Run COMMAND for each job of TUBE until SIGTERM or Ctrl-C."""
 
     def make_worker(client: AsyncClient, commands: CommandRunner, **limits: Any) -> AsyncWorker:
-        async def handle(job: AsyncJob) -> None:
+        async def handle(job: AsyncJob) -> Ended:
             environ = {
                 "COTERIE_JOB": str(job.id),
                 "COTERIE_TUBE": job.tube,
@@ -160,7 +161,7 @@ def command(tube: str, on_error: Literal["release", "fail"], **common: Any) -> N
                 "COTERIE_CREATED_AT": _rfc3339(job.created_at),
                 "COTERIE_DUE_AT": _rfc3339(job.due_at),
             }
-            await commands.run(job, environ, job.raw_body, job.fail)
+            return await commands.run(job, environ, job.raw_body)
 
         return client.worker(tube, handle=handle, on_error=on_error, **limits)
 
@@ -302,29 +303,19 @@ class CommandRunner:
         self.on_last: Callable[[], object] = lambda: None
         self.linger_until_ms = 0
 
-    async def run(
-        self,
-        held: Attempt,
-        environ: Mapping[str, str],
-        data: object,
-        give_up: Callable[..., Awaitable[object]] | None,
-    ) -> None:
-        """Run the command, and return when it and all processes it started have ended.
+    async def run(self, held: Attempt, environ: Mapping[str, str], data: object) -> Ended:
+        """Run the command, and return how it has ended, when all processes that it started have ended too.
 
         Args:
             held: the job or task.
             environ: additional variables.
             data: standard input of the command.
-            give_up: called with `error`; ends the attempt without a retry. None: the work is never given up.
-
-        Raises:
-            CommandFailed: the exit code was not 0, or the command or its background processes were stopped.
-            CancelledError: an interruption other than the time limit has stopped the command.
         """
         import asyncio
 
         from coterie.client.leases.held import hold_of
         from coterie.client.rpc.clock import now_ms
+        from coterie.client.workers.decisions import Ended
         from coterie.launcher import processes
 
         kill_at_ms: int | None = None
@@ -368,31 +359,30 @@ class CommandRunner:
                 except processes.Stopped:
                     interruption = hold_of(held).interruption
                     if interruption and interruption.reason == "limit":
-                        raise failure("the command was stopped") from None
+                        return Ended("raised", failure("the command was stopped"))
                     if kill_at_ms is not None:
-                        raise asyncio.CancelledError from None
+                        return Ended("incomplete")
                     why = f"{held} was not renewed in time"
                     if guarded.stopped_processes:
                         # The guard stops the command before the lease is lost. The job has not failed.
                         hold_of(held).interrupt("loss", why)
-                    raise failure(f"the command was stopped, because {why}") from None
+                    return Ended("raised", failure(f"the command was stopped, because {why}"))
         if returncode != 0:
-            raise failure(f"the command {processes.ending_of(returncode)}")
+            return Ended("raised", failure(f"the command {processes.ending_of(returncode)}"))
         if guarded.was_interrupted:
             # Many programs exit with 0 after a signal, although their work is not complete.
-            await held.release()
-        elif guarded.stopped_processes:
-            error = failure(
-                "the command left background processes, which were stopped: "
-                f'{guarded.stopped_processes}; end the script with "wait"'
-            )
-            interruption = hold_of(held).interruption
-            # After a stop or a loss, the processes have not had all their time.
-            if give_up is None or (interruption and interruption.reason != "limit"):
-                raise error
-            # They may have been a part of the work, or only a tunnel. A retry would end in the same way.
-            await give_up(error=error)
-            logging.getLogger("coterie").error("%s was given up: %s", held, error)
+            return Ended("skipped")
+        if not guarded.stopped_processes:
+            return Ended("returned")
+        error = failure(
+            "the command left background processes, which were stopped: "
+            f'{guarded.stopped_processes}; end the script with "wait"'
+        )
+        # They may have been a part of the work, or only a tunnel. A retry would end in the same way, unless a stop or
+        # a loss has shortened their time.
+        interruption = hold_of(held).interruption
+        was_early = interruption is not None and interruption.reason != "limit"
+        return Ended("raised" if was_early else "unrepeatable", error)
 
 
 def _failure(

@@ -161,13 +161,13 @@ def _service_for(
 def _set_options(service: Any, max_jobs: int | None, *, burst: bool, quiet: bool) -> None:
     """Apply the options that only a worker of jobs has."""
     from coterie.client.sync.mixins import Handle, inner_of
-    from coterie.client.workers.worker import AsyncWorker, limit_work, log_each_job
+    from coterie.client.workers.worker import AsyncWorker, setup_of
 
     inner = inner_of(service) if isinstance(service, Handle) else service
     if isinstance(inner, AsyncWorker):
-        limit_work(inner, max_jobs=max_jobs, burst=burst)
-        if not quiet:
-            log_each_job(inner)
+        setup = setup_of(inner)
+        setup.limit(max_jobs=max_jobs, burst=burst)
+        setup.logs_each_job = not quiet
     elif max_jobs or burst:
         raise click.UsageError("--max-jobs and --burst are for jobs; a runner has tasks")
 

@@ -16,7 +16,7 @@ from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of, optional_ms
 from coterie.api.schema.fields import Priority, is_printable_name
 from coterie.client.functions.arguments import Arguments
-from coterie.client.workers.calls import checked_error_classes
+from coterie.client.workers.decisions import checked_error_classes
 
 
 class JobOptions(msgspec.Struct, frozen=True):

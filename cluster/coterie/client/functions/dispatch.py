@@ -1,6 +1,7 @@
-"""The worker of an app: an ordinary one, which selects the function for each job by its name.
+"""The worker of an app: an ordinary one, which selects the function for each job from a table.
 
-A job that does not fit this version waits for a worker of another one; see `unknown_jobs.py`.
+Django's worker is the same, with another table (`django/worker.py`). A job that does not fit this version waits for a
+worker of another one; see `workers/unknown_jobs.py`.
 """
 
 from __future__ import annotations
@@ -8,37 +9,45 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
-from threading import Lock
 from typing import Any
 
-from coterie.api.schema.durations import ms_of, roughly
-from coterie.client.functions import unknown_jobs
+from coterie.api.schema.durations import ms_of
+from coterie.client.aio import connection_of
 from coterie.client.functions.arguments import json_of
 from coterie.client.functions.definitions import Definition
 from coterie.client.functions.hooks import Hook, with_hook
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
-from coterie.client.rpc.function_call import current_call
 from coterie.client.sync.client import Client, Job, Worker
 from coterie.client.sync.mixins import handle_for, inner_of
-from coterie.client.workers.attempts import use_time_limits
-from coterie.client.workers.calls import GiveUp, Handler, is_retried
+from coterie.client.workers import unknown_jobs
+from coterie.client.workers.calls import Plan
+from coterie.client.workers.decisions import Ended, Rules
 from coterie.client.workers.interruptions import await_function, call_function
-from coterie.client.workers.worker import (
-    before_run,
-    name_limited_threads,
-    use_empty_contexts,
-    use_handlers,
-)
-
-# A backlog of unknown jobs must not flood the log. So within this time, it has each name once, and only some names.
-REPORT_EVERY_MS = 60_000
-REPORTED_NAMES_MAX = 20
+from coterie.client.workers.setup import Setup
+from coterie.client.workers.worker import AsyncWorker, setup_of
 
 CURRENT_JOB: ContextVar[Job | AsyncJob | None] = ContextVar("job", default=None)
+
+
+def table_worker(
+    client: Client,
+    tubes: Sequence[str],
+    concurrency: int,
+    plan_of: Callable[[AsyncJob], Plan],
+    limited_threads: Sequence[str],
+) -> Worker:
+    """Return a worker for a table of functions. The last two arguments are those of `Setup`.
+
+    Each job starts with empty context variables. With a copy, all jobs would share each object from the import of their
+    module, such as the context of Flask with its one transaction, or the scope of Sentry with its one user.
+    """
+    setup = Setup(plan_of, limited_threads, new_context=Context)
+    inner = AsyncWorker(connection_of(inner_of(client)), tuple(tubes), concurrency, setup)
+    return handle_for(Worker, inner, client)
 
 
 def worker_for(
@@ -58,115 +67,78 @@ def worker_for(
         LOG.warning(
             'no function of "%s" uses the tube "%s"; it has: %s', app, tube, ", ".join(known)
         )
-    dispatcher = _Dispatcher(client, definitions, hook)
-    worker = client.worker(
-        *(tubes or known), handle=dispatcher.handle_unknown, concurrency=concurrency
-    )
-    inner, names = inner_of(worker), sorted(definitions)
-    text = "%s: taking jobs from %s for: %s"
-    before_run(inner, partial(LOG.info, text, app, ", ".join(tubes or known), ", ".join(names)))
-    use_handlers(inner, dispatcher.handler_of)
-    use_empty_contexts(inner)
-    use_time_limits(inner, dispatcher.limit_ms_of)
-    limited = [each for each in definitions.values() if each.limit_ms is not None]
-    name_limited_threads(
-        inner, [each.name for each in limited if not inspect.iscoroutinefunction(each.function)]
-    )
+    limited = [
+        each.name
+        for each in definitions.values()
+        if each.limit_ms is not None and not inspect.iscoroutinefunction(each.function)
+    ]
+    table = _Functions(client, definitions, hook)
+    worker = table_worker(client, tubes or known, concurrency, table.plan_of, limited)
+    lists = ", ".join(tubes or known), ", ".join(sorted(definitions))
+    announce = partial(LOG.info, "%s: taking jobs from %s for: %s", app, *lists)
+    setup_of(inner_of(worker)).preparations.append(announce)
     return worker
 
 
-class _Dispatcher:
+class _Functions:
+    """The table of an app."""
+
     def __init__(self, client: Client, definitions: Mapping[str, Definition], hook: Hook | None):
         self._client, self._definitions, self._hook = client, definitions, hook
-        self._reporting = Lock()
-        self._reported: set[str] = set()
-        self._reported_since_ms = 0
 
-    def limit_ms_of(self, job: AsyncJob) -> int | None:
-        found = self._definitions.get(job.name)
-        return None if found is None else found.limit_ms
-
-    def handler_of(self, job: AsyncJob) -> Handler[AsyncJob] | None:
-        """Return a handler that calls the function of a job, or None if the function is unknown."""
+    def plan_of(self, job: AsyncJob) -> Plan:
+        """Return how to call the function of a job."""
         if (found := self._definitions.get(job.name)) is None:
-            return None
-        try:
-            function = partial(found.function, **found.arguments.decode(job.raw_body))
-        except Exception as error:  # noqa: BLE001 - the classes of the arguments may raise anything
-            problem = error
-            return lambda job: self._postpone(handle_for(Job, job, self._client), problem)
+            return Plan(_handle_unknown)
 
         async def call_coroutine(job: AsyncJob) -> object:
-            return await _awaited_result(job, found, self._prepare(job, job, function))
+            function = self._prepare(job, job, found)
+            return function if isinstance(function, Ended) else await _awaited_result(job, function)
 
         def call_plain(job: AsyncJob) -> object:
-            current = handle_for(Job, job, self._client)
-            try:
-                result = call_function(hold_of(job), self._prepare(job, current, function))
-            except BaseException as error:
-                _give_up_unless_retried(job, found, error)
-                raise
+            function = self._prepare(job, handle_for(Job, job, self._client), found)
+            if isinstance(function, Ended):
+                return function
+            result = call_function(hold_of(job), function)
             # For example, a plain decorator has returned the coroutine of the function below it.
             if inspect.isawaitable(result):
-                return _awaited_result(job, found, lambda: result)
+                return _awaited_result(job, lambda: result)
             return _result_for(job, result)
+
+        def on_give_up(error: BaseException) -> None:
+            text = "%s has failed, and is not retried, because its error is not in retry_on"
+            LOG.error(text, job, exc_info=error)
 
         handler = call_coroutine if inspect.iscoroutinefunction(found.function) else call_plain
         # Some errors name the handler.
         handler.__qualname__ = found.path
-        return handler
+        return Plan(handler, found.limit_ms, Rules(found.retry_on), on_give_up)
 
     def _prepare(
-        self, job: AsyncJob, current: Job | AsyncJob, function: Callable[[], Any]
-    ) -> Callable[[], Any]:
-        """Set the result of `App.current_job`, and return the function with the app's hook around it."""
+        self, job: AsyncJob, current: Job | AsyncJob, found: Definition
+    ) -> Callable[[], Any] | Ended:
+        """Set the result of `App.current_job`, and return the function with its arguments and the app's hook."""
+        try:
+            function = partial(found.function, **found.arguments.decode(job.raw_body))
+        except Exception as error:  # noqa: BLE001 - the classes of the arguments may raise anything
+            return _unfit(error)
         CURRENT_JOB.set(current)
         if self._hook is None:
             return function
         return partial(with_hook, partial(self._hook, current), hold_of(job), function)
 
-    def handle_unknown(self, job: Job) -> None:
-        """Postpone a job whose function is unknown."""
-        problem = "it has no name" if job.name == str(job.id) else f'unknown function "{job.name}"'
-        text = f"{problem}; expected one whose module this worker has imported"
-        self._postpone(job, LookupError(text))
 
-    def _postpone(self, job: Job, problem: Exception) -> None:
-        """Release a job with a delay, or raise its problem if it has waited long enough."""
-        delay_ms = unknown_jobs.next_delay_ms(self._client, job, ms_of(unknown_jobs.TIMEOUT))
-        if delay_ms is None:
-            raise problem
-        if self._should_report(job.name):
-            text = "%s waits for a worker of another version, and is tried again in %s: %s"
-            LOG.warning(text, job, roughly(delay_ms), problem)
-        job.release(delay=delay_ms / 1_000)
-
-    def _should_report(self, name: str) -> bool:
-        with self._reporting:
-            if (now_ms := self._client.clock()) - self._reported_since_ms >= REPORT_EVERY_MS:
-                self._reported, self._reported_since_ms = set(), now_ms
-            if name in self._reported or len(self._reported) >= REPORTED_NAMES_MAX:
-                return False
-            self._reported.add(name)
-            return True
+def _handle_unknown(job: AsyncJob) -> Ended:
+    problem = "it has no name" if job.name == str(job.id) else f'unknown function "{job.name}"'
+    return _unfit(LookupError(f"{problem}; expected one whose module this worker has imported"))
 
 
-async def _awaited_result(
-    job: AsyncJob, definition: Definition, function: Callable[[], Awaitable[object]]
-) -> object:
-    try:
-        result = await await_function(hold_of(job), function)
-    except BaseException as error:
-        _give_up_unless_retried(job, definition, error)
-        raise
-    return _result_for(job, result)
+def _unfit(problem: Exception) -> Ended:
+    return Ended("hindered", problem, waits_ms=ms_of(unknown_jobs.TIMEOUT))
 
 
-def _give_up_unless_retried(job: AsyncJob, definition: Definition, error: BaseException) -> None:
-    """Ask the worker to give a job up if its function has raised an error that is not in `retry_on`."""
-    if not is_retried(error, definition.retry_on, hold_of(job)):
-        text = "%s has failed, and is not retried, because its error is not in retry_on"
-        current_call().give_up = GiveUp(error, partial(LOG.error, text, job, exc_info=error))
+async def _awaited_result(job: AsyncJob, function: Callable[[], Awaitable[object]]) -> object:
+    return _result_for(job, await await_function(hold_of(job), function))
 
 
 def _result_for(job: AsyncJob, result: object) -> object:

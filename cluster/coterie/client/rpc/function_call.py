@@ -2,15 +2,36 @@
 
 from __future__ import annotations
 
+from concurrent.futures import Future
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, Protocol
 from weakref import ref
 
-# The `FunctionCall`. Weak, because the tasks of a function inherit this variable, and can outlast the function.
-CALL: ContextVar[ref[Any]] = ContextVar("call")
+
+class CurrentCall(Protocol):
+    """The part of a call that code below its handler can use."""
+
+    def save_result(self, result: object) -> None:
+        """Make sure that the job is done with this result, whatever happens to the rest of the handler."""
+
+    def stop_clock(self) -> None:
+        """Count no further time in the duration of the call."""
+
+    def on_acquire(self, session: Any) -> None:
+        """Note the session of a grant."""
+
+    def on_block(self, block: Any) -> None:
+        """Note the hold of a block."""
+
+    def on_cancelled_wait(self, work: Future[Any]) -> None:
+        """Note that a coroutine has stopped waiting for this work of a thread."""
 
 
-def current_call() -> Any:
+# Weak, because the tasks of a function inherit this variable, and can outlast the function.
+CALL: ContextVar[ref[CurrentCall]] = ContextVar("call")
+
+
+def current_call() -> CurrentCall | None:
     """Return the call that has started the current task or thread, or None."""
     call = CALL.get(None)
     return None if call is None else call()

@@ -6,8 +6,6 @@ job 18 of shop (welcome) failed at attempt 1 after 3ms; retried in 1s: KeyError:
 
 from __future__ import annotations
 
-import math
-
 from coterie.api.schema.durations import roughly
 from coterie.client.jobs import AsyncJob, ending_of
 from coterie.client.rpc.connection import LOG
@@ -40,7 +38,7 @@ def log_end(job: AsyncJob, call: FunctionCall) -> None:
 
 def time_of(call: FunctionCall) -> str:
     """Return the duration of a call, such as `12ms`."""
-    return roughly(max(1, math.ceil(call.duration_s * 1_000)))
+    return roughly(max(1, call.duration_ms))
 
 
 def next_step_of(moved: JobMoved) -> str:

@@ -15,8 +15,8 @@ from coterie.client.sync.client import Worker
 from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.exiting import exit_soon
 from coterie.client.workers.reloading import is_reloaded, reload_on_changes
-from coterie.client.workers.service import GRACE
-from coterie.client.workers.worker import before_run, log_each_job
+from coterie.client.workers.service import GRACE, has_functions
+from coterie.client.workers.worker import setup_of
 from coterie.django.backend import CoterieBackend
 from coterie.django.declarations import BackendDeclarations
 from coterie.django.management.base import BackendCommand
@@ -81,30 +81,31 @@ class Command(BackendCommand):
             worker_output.print_at_once()
             worker_output.show_log()
         if children.is_child():
-            children.serve(backend.worker(queues).job_worker)
+            children.serve(backend.worker(queues))
             return
         if options["reload"] and not is_reloaded():
             reload_on_changes()
             return
         worker = backend.worker(queues, options["concurrency"])
-        worker.limit(max_tasks=options["max_tasks"], batch=options["batch"])
-        inner = inner_of(worker.job_worker)
-        if not options["quiet"]:
-            log_each_job(inner)
+        setup = setup_of(inner_of(worker))
+        setup.limit(max_jobs=options["max_tasks"], burst=options["batch"])
+        setup.logs_each_job = not options["quiet"]
         if self._called_from_command_line:
             worker_output.log_in_background()
         if not options["threads"]:
-            self._use_children(worker.job_worker)
+            self._use_children(worker)
         # If the worker starts during an outage, it repeats this step. So the steps below find a cluster that responds.
-        before_run(inner, BackendDeclarations(backend.config, backend.client).create_missing)
+        setup.preparations.append(
+            BackendDeclarations(backend.config, backend.client).create_missing
+        )
         self.stdout.write(f"Running the tasks of: {', '.join(queues)}")
         self.stdout.flush()
         if options["batch"]:
             # The worker could end before the relay has looked.
-            before_run(inner, backend.relay.put_all)
+            setup.preparations.append(backend.relay.put_all)
         # If the relay started before `put_all`, it could claim rows, and a batch could end before they are put.
         relaying = ExitStack()
-        before_run(inner, lambda: relaying.enter_context(backend.relay.running()))
+        setup.preparations.append(lambda: relaying.enter_context(backend.relay.running()))
         code = 1
         try:
             with relaying:
@@ -113,7 +114,7 @@ class Command(BackendCommand):
         except RuntimeError as error:
             raise CommandError(str(error)) from error
         finally:
-            if worker.has_running_tasks and self._called_from_command_line:
+            if has_functions(inner_of(worker)) and self._called_from_command_line:
                 backend.client.close()
                 exit_soon(code)
 

@@ -1,0 +1,268 @@
+"""One job in a child, as the parent sees it: pass the job on, answer the questions about it, and return how it has ended.
+
+A job that was not completed stays reserved until its interrupted or dead child has no process left, and the grants of
+that child are free. A complete job waits in the same way if its child ends, and has grants.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any
+
+from coterie.api.limits import TRACEBACK_LENGTH_MAX
+from coterie.api.sessions import id_of
+from coterie.client.jobs import AsyncJob, end_job, reservation_of
+from coterie.client.leases.held import hold_of
+from coterie.client.leases.holds import Interruption
+from coterie.client.rpc import operations
+from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.function_call import current_call
+from coterie.client.rpc.payloads import FunctionFailed, payload_in
+from coterie.client.rpc.responses import JobMoved
+from coterie.client.workers import attempts
+from coterie.client.workers.decisions import Ended
+from coterie.client.workers.setup import Running
+from coterie.errors import ClientClosed, CoterieError, LockLost
+from coterie.launcher.children import process
+from coterie.launcher.children.messages import (
+    NEVER,
+    Answer,
+    End,
+    FromChild,
+    GetStatus,
+    InBlock,
+    LostInBlock,
+    Outcome,
+    Question,
+    Raised,
+    Started,
+    Status,
+    Touch,
+    UsesSession,
+    Work,
+)
+from coterie.launcher.processes import Deadlines
+
+# How long an interrupted child still waits for its request to the cluster, as for `job.release()` in an outage.
+REQUEST_GRACE_S = 1.0
+# How long an interrupted job waits for the close of the sessions of its child.
+CLOSE_WAIT_S = 1.0
+
+
+class ChildAttempt:
+    """One attempt at a job, in a child that is ready."""
+
+    _has_started = False
+    _outcome: Outcome | None = None
+    _deferred_end: End | None = None
+    _block = InBlock()
+    _kill_at_ms = NEVER
+    # Set if the loss of a lock has interrupted the function. The worker still has the job, and sees an ordinary failure.
+    _lock_loss: Interruption | None = None
+    # The time limit of the question that is being answered.
+    _answering: asyncio.Timeout | None = None
+
+    def __init__(self, worker: Running, child: process.ChildProcess, job: AsyncJob):
+        self._worker, self._child, self._job, self._hold = worker, child, job, hold_of(job)
+        self._changed = asyncio.Event()
+        self._sessions: set[str] = set()
+
+    async def run(self) -> Ended:
+        """Return how the function has ended. A cancellation stops the child, and is not raised."""
+        child = self._child
+        child.guest = self
+        try:
+            # First, so that the guard knows the lease even if this process freezes now.
+            child.guard.update_deadlines()
+            reservation, body = reservation_of(self._job)
+            child.send(Work(reservation=reservation, body=body, status=self._status()))
+            await self._until(lambda: self._has_finished or child.ending is not None)
+            if self._has_started and not self._has_finished and child.was_stopped_by_guard:
+                self._note_kill()
+            elif self._outcome is not None and self._outcome.is_provisional:
+                LOG.error("%s has ended, but then its process %s", self._job, child.ending)
+            outcome = self._outcome
+            is_complete = outcome and outcome.how == "returned" and not self._deferred_end
+            if not child.is_usable and (self._sessions or not is_complete):
+                await self._until(lambda: child.ending is not None)
+            # In an outage, the rest can take much longer than the function.
+            if (call := current_call()) is not None:
+                call.stop_clock()
+            if child.ending is not None and self._sessions:
+                await self._close_sessions()
+            if self._deferred_end is not None:
+                await end_job(self._job, self._deferred_end.operation, self._deferred_end.fields)
+                return Ended("returned")
+            return self._ended()
+        finally:
+            child.guest = None
+
+    def _ended(self) -> Ended:
+        child, outcome = self._child, self._outcome
+        if not self._has_started:
+            return Ended("skipped")
+        if outcome is not None and outcome.how != "incomplete":
+            error = outcome.failure and FunctionFailed(
+                *outcome.failure, is_logged=not outcome.waits_ms
+            )
+            return Ended(outcome.how, error, payload_in(outcome.result), outcome.waits_ms)
+        if self._lock_loss is not None:
+            # A function that blocks the renewals loses its lock each time. Without a failure, it would run forever.
+            why = self._lock_loss.why
+            traceback = f"{LockLost.__module__}.LockLost: {why}\n"
+            return Ended("hindered", FunctionFailed("LockLost", why, traceback))
+        if outcome is not None:
+            return Ended("incomplete")
+        if not child.was_stopped_by_guard:
+            text = f"the job's process {child.guard.pid} {child.ending}"
+            return Ended("hindered", FunctionFailed("ChildProcessError", text))
+        self._note_signal()
+        if (interruption := self._hold.interruption) is None or interruption.reason != "limit":
+            return Ended("incomplete")
+        # The main thread comes last.
+        where = f"{child.stacks}TimeoutError: {interruption.why}\n"[-TRACEBACK_LENGTH_MAX:]
+        return Ended("raised", FunctionFailed("TimeoutError", interruption.why, where))
+
+    @property
+    def _has_finished(self) -> bool:
+        return self._outcome is not None and not self._outcome.is_provisional
+
+    @property
+    def _interruption(self) -> Interruption | None:
+        return self._lock_loss or self._hold.interruption
+
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            self._changed.clear()
+            try:
+                await self._changed.wait()
+            except asyncio.CancelledError:
+                self._child.stop()
+
+    async def _close_sessions(self) -> None:
+        """Free the locks of a child that has ended, before its job can run again.
+
+        Otherwise, they would last until their TTL. A retry with `wait=0` would then take its own old lock for that of
+        another process, and skip the work.
+        """
+        connection = self._worker.connection
+
+        async def close(secret: str) -> None:
+            # It may have ended already, or belong to another cluster.
+            with suppress(CoterieError, ClientClosed):
+                await connection.persist(operations.close_session(id_of(secret), session=secret))
+
+        closing = [connection.until_closed(close(each)) for each in self._sessions]
+        # In an outage, a stop or another interruption must not wait. The requests then continue in the background.
+        with suppress(asyncio.CancelledError):
+            if self._hold.interruption is None:
+                await asyncio.wait(closing)
+        with suppress(asyncio.CancelledError):
+            await asyncio.wait(closing, timeout=CLOSE_WAIT_S)
+
+    def _note_kill(self) -> None:
+        """Find out why the guard has killed the child, and log it."""
+        if self._interruption is None and now_ms() >= self._block.kill_at_ms:
+            self._lock_loss = Interruption("loss", self._block.detail)
+            LOG.warning("%s has not renewed a lease in time, so its process was killed", self._job)
+            return
+        text = "%s did not end after its interruption, so its process was killed"
+        if stacks := self._child.stacks:
+            # As an argument, the stacks would become one line.
+            text += f". It was here:\n{stacks.rstrip()}".replace("%", "%%")
+        LOG.warning(text, self._job)
+
+    def _note_signal(self) -> None:
+        """Interrupt the hold, if the child got its signal from a deadline of the guard or from another process."""
+        self._child.stop()
+        if self._interruption is None:
+            why = "it was not renewed in time, or its process got SIGUSR2"
+            LOG.warning("%s was interrupted, and will run again: %s", self._job, why)
+            self._hold.interrupt("loss", why)
+
+    # The methods of `Guest`.
+
+    def deadlines(self) -> Deadlines:
+        """Return when the guard has to signal and to kill the child, because the job's lease ends."""
+        of_grants = min(self._kill_at_ms, self._block.kill_at_ms)
+        if self._hold.grant is None:
+            return NEVER, of_grants
+        lease = self._hold.lease
+        # As late as possible, because a renewal may still succeed.
+        signal_at_ms = max(lease.grace_at_ms, lease.lost_at_ms - process.KILL_AFTER_MS)
+        return signal_at_ms, min(lease.lost_at_ms, of_grants)
+
+    def on_stop(self) -> None:
+        """Limit the wait of the current question, and find out where the function is before it is killed."""
+        loop = asyncio.get_running_loop()
+        loop.call_later(process.DUMP_AFTER_MS / 1_000, self._ask_for_stacks)
+        if self._answering is not None:
+            self._answering.reschedule(loop.time() + REQUEST_GRACE_S)
+
+    def _ask_for_stacks(self) -> None:
+        if not self._has_finished:
+            self._child.ask_for_stacks()
+
+    def on_end(self) -> None:
+        """Wake `run`."""
+        self._changed.set()
+
+    async def on_message(self, message: FromChild) -> None:
+        """Handle a message about the job."""
+        if isinstance(message, Started):
+            self._has_started = True
+        elif isinstance(message, UsesSession):
+            self._sessions.difference_update(message.ended)
+            self._sessions.add(message.secret)
+        elif isinstance(message, InBlock):
+            self._block = message
+            self._child.guard.send_deadlines()
+        elif isinstance(message, LostInBlock):
+            if self._interruption is None:
+                self._lock_loss = Interruption("loss", message.detail)
+            self._kill_at_ms = min(self._kill_at_ms, message.kill_at_ms)
+            self._child.stop()
+        elif isinstance(message, Outcome):
+            self._outcome = message
+            self._changed.set()
+            if message.is_last:
+                self._child.stop()
+        elif isinstance(message, Question):
+            if message.is_signalled:
+                self._note_signal()
+            try:
+                async with asyncio.timeout(None) as self._answering:
+                    answer = Answer(number=message.number, value=await self._answer(message))
+            except Exception as error:  # noqa: BLE001 - the function gets it
+                answer = Answer(number=message.number, error=Raised.of(error))
+            finally:
+                self._answering = None
+            self._child.send(answer)
+
+    async def _answer(self, question: Question) -> Any:
+        job, worker = self._job, self._worker
+        match question:
+            case Touch():
+                return await job.touch()
+            case End() if self._interruption is None:
+                return await end_job(job, question.operation, question.fields)
+            case End():
+                # Another worker would get the job, or the next one of its group, beside the subprocesses of this one.
+                self._deferred_end = question
+                return JobMoved(job=job.id, tube=job.tube, state="reserved", ready_in_ms=0)
+            case GetStatus(waits_for_stop=True) if self._hold.interruption is None:
+                await worker.supervisor.until(worker.is_stopping, attempts.STOP_WAIT_S)
+        return self._status()
+
+    def _status(self) -> Status:
+        hold = self._hold
+        return Status(
+            lease_fields=vars(hold.lease),
+            why_lost=None if hold.state in {"held", "grace"} else hold.loss().detail,
+            is_exclusive=hold.is_exclusive,
+            interruption=self._interruption,
+            is_stopping=self._worker.is_stopping(),
+        )

@@ -1,0 +1,88 @@
+"""The table of `decide`: what becomes of a job after each end of its function."""
+
+from __future__ import annotations
+
+import itertools
+from typing import Any, get_args
+
+import pytest
+
+from coterie.client.leases.holds import Reason, lock_lost
+from coterie.client.workers.decisions import Ended, How, Rules, decide, ended_by
+
+LOST = lock_lost("lock", "report", 7, "it was revoked")
+RETURNED, INCOMPLETE, SKIPPED = Ended("returned"), Ended("incomplete"), Ended("skipped")
+RAISED, EXITED = Ended("raised", KeyError()), Ended("exited", SystemExit())
+HINDERED, UNREPEATABLE = Ended("hindered", LOST), Ended("unrepeatable", ValueError())
+
+ANY, LAST, ENDLESS = Rules(), Rules(is_last=True), Rules(is_endless=True)
+ONLY_OS, NO_RETRY = Rules(retry_on=(OSError,)), Rules(has_retry=False)
+STOPPING, NOT_HELD = {"is_stopping": True}, {"is_held": False}
+
+TABLE: list[tuple[Ended, Rules, Reason | None, dict[str, Any], str]] = [
+    (RETURNED, ANY, None, {}, "done"),
+    (RETURNED, ANY, "limit", {}, "done"),
+    (RETURNED, ANY, "cancel", {}, "done"),
+    (RETURNED, ANY, "loss", NOT_HELD, "done"),
+    (RETURNED, ENDLESS, None, STOPPING, "done"),
+    (RETURNED, ENDLESS, "stop", STOPPING, "release"),
+    (RETURNED, ENDLESS, "limit", {}, "retry"),
+    (INCOMPLETE, ANY, None, {}, "release"),
+    (INCOMPLETE, ANY, "stop", STOPPING, "release"),
+    (INCOMPLETE, ANY, "cancel", {}, "cancelled"),
+    (INCOMPLETE, ANY, "limit", STOPPING, "retry"),
+    (SKIPPED, ANY, None, {}, "release"),
+    (SKIPPED, LAST, "limit", {}, "release"),
+    (RAISED, ANY, None, {}, "retry"),
+    (RAISED, Rules(retry_on=(LookupError,)), None, {}, "retry"),
+    (RAISED, ONLY_OS, None, {}, "give up"),
+    (RAISED, NO_RETRY, None, {}, "give up"),
+    (RAISED, LAST, None, {}, "give up"),
+    (RAISED, LAST, None, NOT_HELD, "retry"),
+    (RAISED, LAST, None, STOPPING, "release"),
+    (RAISED, LAST, "loss", NOT_HELD, "release"),
+    (RAISED, LAST, "cancel", {}, "cancelled"),
+    (RAISED, ONLY_OS, "limit", STOPPING, "retry"),
+    (RAISED, NO_RETRY, "limit", STOPPING, "give up"),
+    (EXITED, ANY, None, STOPPING, "retry"),
+    (EXITED, ONLY_OS, None, STOPPING, "give up"),
+    (HINDERED, ONLY_OS, None, {}, "retry"),
+    (HINDERED, NO_RETRY, None, {}, "retry"),
+    (HINDERED, LAST, None, {}, "give up"),
+    (HINDERED, ANY, None, STOPPING, "release"),
+    (UNREPEATABLE, ANY, None, {}, "give up"),
+    (UNREPEATABLE, ANY, "stop", STOPPING, "give up"),
+]
+
+
+@pytest.mark.parametrize(("ended", "rules", "reason", "facts", "decision"), TABLE)
+def test_the_table(
+    ended: Ended, rules: Rules, reason: Reason | None, facts: dict[str, Any], decision: str
+) -> None:
+    assert decide(ended, rules, reason, **facts) == decision
+
+
+def test_the_table_has_each_end() -> None:
+    assert {row[0].how for row in TABLE} == set(get_args(How))
+
+
+def test_only_a_return_is_done_and_only_an_error_or_a_limit_is_a_failure() -> None:
+    ends, rules = ({row[at] for row in TABLE} for at in (0, 1))
+    reasons, flags = (None, *get_args(Reason)), (False, True)
+    for ended, own, reason, stops, holds in itertools.product(ends, rules, reasons, flags, flags):
+        decision = decide(ended, own, reason, is_stopping=stops, is_held=holds)
+        assert decision != "done" or ended.how == "returned"
+        assert decision not in {"retry", "give up"} or ended.error or reason == "limit"
+
+
+@pytest.mark.parametrize(
+    ("error", "how"),
+    [
+        (KeyError(), "raised"),
+        (LOST, "hindered"),
+        (ExceptionGroup("", [KeyError()]), "raised"),
+        (ExceptionGroup("", [KeyError(), ExceptionGroup("", [LOST])]), "hindered"),
+    ],
+)
+def test_a_lost_lock_is_not_the_fault_of_its_function(error: Exception, how: str) -> None:
+    assert ended_by(error).how == how
