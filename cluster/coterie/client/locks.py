@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from coterie.api.locks import ELECTION
@@ -139,6 +139,10 @@ class AsyncLocks(HeldBySession):
         """
         return dict(self._current_grant().details)
 
+    @property
+    def _names(self) -> Collection[str]:
+        return self._modes
+
     def _acquire_request(self, **fields: object) -> ApiRequest[Any]:
         locks = [{"name": name, "mode": mode} for name, mode in self._modes.items()]
         return operations.acquire_locks(locks=locks, priority=self._priority, **fields)
@@ -170,6 +174,8 @@ class AsyncCandidacy(AsyncLock):
     """
 
     kind: ClassVar[str] = "leadership"
+    # If its loop hangs, another candidate must take over.
+    _has_standby: ClassVar[bool] = False
 
     def __init__(
         self, session: SessionLease, group: str, *, wait: Length = "1h", value: str | None = None

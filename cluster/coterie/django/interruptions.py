@@ -13,8 +13,8 @@ from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.db import connections
 
 from coterie.client.leases.holds import Hold
+from coterie.client.leases.offloading import follow_threads
 from coterie.client.workers.interruptions import await_function, call_function
-from coterie.client.workers.offloading import follow_threads
 
 T = TypeVar("T")
 

@@ -22,10 +22,10 @@ from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import current_call
+from coterie.client.rpc.native_threads import is_gevent
 from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job, Worker
 from coterie.client.sync.mixins import handle_for, inner_of
-from coterie.client.sync.portal import is_gevent
 from coterie.client.workers.calls import Plan
 from coterie.client.workers.decisions import Ended, Rules
 from coterie.client.workers.worker import setup_of

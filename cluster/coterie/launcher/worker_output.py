@@ -14,7 +14,7 @@ from typing import Any
 
 from coterie.api.schema.fields import printable
 from coterie.client.rpc.connection import LOG
-from coterie.client.sync.portal import is_gevent
+from coterie.client.rpc.native_threads import is_gevent
 
 _FORMAT = "%(asctime)s %(levelname)s %(message)s"
 # If this many records wait for a slow reader, new ones below WARNING are dropped.

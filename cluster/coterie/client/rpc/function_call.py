@@ -9,19 +9,19 @@ from weakref import ref
 
 
 class CurrentCall(Protocol):
-    """The part of a call that code below its handler can use."""
+    """The part of a call that code below its handler can use.
+
+    Attributes:
+        limit_at_ms: when it reaches its time limit, by `now_ms`; None without one.
+    """
+
+    limit_at_ms: int | None
 
     def save_result(self, result: object) -> None:
         """Make sure that the job is done with this result, whatever happens to the rest of the handler."""
 
     def stop_clock(self) -> None:
         """Count no further time in the duration of the call."""
-
-    def on_acquire(self, session: Any) -> None:
-        """Note the session of a grant."""
-
-    def on_block(self, block: Any) -> None:
-        """Note the hold of a block."""
 
     def on_cancelled_wait(self, work: Future[Any]) -> None:
         """Note that a coroutine has stopped waiting for this work of a thread."""

@@ -21,6 +21,7 @@ from typing import Any
 
 from coterie.api.schema.durations import spell
 from coterie.client.leases.held import Held
+from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
 from coterie.client.workers.calls import FunctionCall, Handler
 from coterie.client.workers.threads import Spawn, Threads
@@ -124,6 +125,8 @@ class Supervisor:
 
         if self.phase >= Phase.INTERRUPTING:
             self._interrupt(call)
+        if limit_ms is not None:
+            call.limit_at_ms = now_ms() + limit_ms
         self.calls.add(call)
         call.start(self.threads)
         call.hold.on_interrupt.append(on_interrupt)

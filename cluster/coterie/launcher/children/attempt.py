@@ -12,11 +12,9 @@ from contextlib import suppress
 from typing import Any
 
 from coterie.api.limits import TRACEBACK_LENGTH_MAX
-from coterie.api.sessions import id_of
 from coterie.client.jobs import AsyncJob, end_job, reservation_of
 from coterie.client.leases.held import hold_of
 from coterie.client.leases.holds import Interruption
-from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import current_call
@@ -25,30 +23,27 @@ from coterie.client.rpc.responses import JobMoved
 from coterie.client.workers import attempts
 from coterie.client.workers.decisions import Ended
 from coterie.client.workers.setup import Running
-from coterie.errors import ClientClosed, CoterieError, LockLost
+from coterie.errors import LockLost
 from coterie.launcher.children import process
 from coterie.launcher.children.messages import (
     NEVER,
+    AboutJob,
     Answer,
     End,
-    FromChild,
     GetStatus,
-    InBlock,
-    LostInBlock,
     Outcome,
     Question,
     Raised,
     Started,
     Status,
     Touch,
-    UsesSession,
     Work,
 )
 from coterie.launcher.processes import Deadlines
 
 # How long an interrupted child still waits for its request to the cluster, as for `job.release()` in an outage.
 REQUEST_GRACE_S = 1.0
-# How long an interrupted job waits for the close of the sessions of its child.
+# How long an interrupted job waits until the grants of its dead child are free.
 CLOSE_WAIT_S = 1.0
 
 
@@ -58,8 +53,6 @@ class ChildAttempt:
     _has_started = False
     _outcome: Outcome | None = None
     _deferred_end: End | None = None
-    _block = InBlock()
-    _kill_at_ms = NEVER
     # Set if the loss of a lock has interrupted the function. The worker still has the job, and sees an ordinary failure.
     _lock_loss: Interruption | None = None
     # The time limit of the question that is being answered.
@@ -68,7 +61,8 @@ class ChildAttempt:
     def __init__(self, worker: Running, child: process.ChildProcess, job: AsyncJob):
         self._worker, self._child, self._job, self._hold = worker, child, job, hold_of(job)
         self._changed = asyncio.Event()
-        self._sessions: set[str] = set()
+        # The tasks that answer questions.
+        self._answers: set[asyncio.Task[None]] = set()
 
     async def run(self) -> Ended:
         """Return how the function has ended. A cancellation stops the child, and is not raised."""
@@ -80,19 +74,21 @@ class ChildAttempt:
             reservation, body = reservation_of(self._job)
             child.send(Work(reservation=reservation, body=body, status=self._status()))
             await self._until(lambda: self._has_finished or child.ending is not None)
+            # An interruption may have ended the function while its request was on the way.
+            await self._until(lambda: not self._answers)
             if self._has_started and not self._has_finished and child.was_stopped_by_guard:
                 self._note_kill()
             elif self._outcome is not None and self._outcome.is_provisional:
                 LOG.error("%s has ended, but then its process %s", self._job, child.ending)
             outcome = self._outcome
             is_complete = outcome and outcome.how == "returned" and not self._deferred_end
-            if not child.is_usable and (self._sessions or not is_complete):
+            if not child.is_usable and (child.grantees or not is_complete):
                 await self._until(lambda: child.ending is not None)
             # In an outage, the rest can take much longer than the function.
             if (call := current_call()) is not None:
                 call.stop_clock()
-            if child.ending is not None and self._sessions:
-                await self._close_sessions()
+            if child.freeing:
+                await self._until_grants_are_free()
             if self._deferred_end is not None:
                 await end_job(self._job, self._deferred_end.operation, self._deferred_end.fields)
                 return Ended("returned")
@@ -142,31 +138,19 @@ class ChildAttempt:
             except asyncio.CancelledError:
                 self._child.stop()
 
-    async def _close_sessions(self) -> None:
-        """Free the locks of a child that has ended, before its job can run again.
-
-        Otherwise, they would last until their TTL. A retry with `wait=0` would then take its own old lock for that of
-        another process, and skip the work.
-        """
-        connection = self._worker.connection
-
-        async def close(secret: str) -> None:
-            # It may have ended already, or belong to another cluster.
-            with suppress(CoterieError, ClientClosed):
-                await connection.persist(operations.close_session(id_of(secret), session=secret))
-
-        closing = [connection.until_closed(close(each)) for each in self._sessions]
+    async def _until_grants_are_free(self) -> None:
+        """Otherwise, a retry with `wait=0` would take its own old lock for that of another process, and skip the work."""
         # In an outage, a stop or another interruption must not wait. The requests then continue in the background.
         with suppress(asyncio.CancelledError):
             if self._hold.interruption is None:
-                await asyncio.wait(closing)
+                await asyncio.wait(self._child.freeing)
         with suppress(asyncio.CancelledError):
-            await asyncio.wait(closing, timeout=CLOSE_WAIT_S)
+            await asyncio.wait(self._child.freeing, timeout=CLOSE_WAIT_S)
 
     def _note_kill(self) -> None:
         """Find out why the guard has killed the child, and log it."""
-        if self._interruption is None and now_ms() >= self._block.kill_at_ms:
-            self._lock_loss = Interruption("loss", self._block.detail)
+        if self._interruption is None and now_ms() >= self._child.deadline.kill_at_ms:
+            self._lock_loss = Interruption("loss", self._child.deadline.detail)
             LOG.warning("%s has not renewed a lease in time, so its process was killed", self._job)
             return
         text = "%s did not end after its interruption, so its process was killed"
@@ -187,13 +171,12 @@ class ChildAttempt:
 
     def deadlines(self) -> Deadlines:
         """Return when the guard has to signal and to kill the child, because the job's lease ends."""
-        of_grants = min(self._kill_at_ms, self._block.kill_at_ms)
         if self._hold.grant is None:
-            return NEVER, of_grants
+            return NEVER, NEVER
         lease = self._hold.lease
         # As late as possible, because a renewal may still succeed.
         signal_at_ms = max(lease.grace_at_ms, lease.lost_at_ms - process.KILL_AFTER_MS)
-        return signal_at_ms, min(lease.lost_at_ms, of_grants)
+        return signal_at_ms, lease.lost_at_ms
 
     def on_stop(self) -> None:
         """Limit the wait of the current question, and find out where the function is before it is killed."""
@@ -210,37 +193,42 @@ class ChildAttempt:
         """Wake `run`."""
         self._changed.set()
 
-    async def on_message(self, message: FromChild) -> None:
+    def on_lost_lock(self, detail: str) -> None:
+        """Note the reason for the failure."""
+        if self._interruption is None:
+            self._lock_loss = Interruption("loss", detail)
+
+    def on_message(self, message: AboutJob) -> None:
         """Handle a message about the job."""
         if isinstance(message, Started):
             self._has_started = True
-        elif isinstance(message, UsesSession):
-            self._sessions.difference_update(message.ended)
-            self._sessions.add(message.secret)
-        elif isinstance(message, InBlock):
-            self._block = message
-            self._child.guard.send_deadlines()
-        elif isinstance(message, LostInBlock):
-            if self._interruption is None:
-                self._lock_loss = Interruption("loss", message.detail)
-            self._kill_at_ms = min(self._kill_at_ms, message.kill_at_ms)
-            self._child.stop()
         elif isinstance(message, Outcome):
             self._outcome = message
             self._changed.set()
             if message.is_last:
                 self._child.stop()
-        elif isinstance(message, Question):
+        else:
             if message.is_signalled:
                 self._note_signal()
-            try:
-                async with asyncio.timeout(None) as self._answering:
-                    answer = Answer(number=message.number, value=await self._answer(message))
-            except Exception as error:  # noqa: BLE001 - the function gets it
-                answer = Answer(number=message.number, error=Raised.of(error))
-            finally:
-                self._answering = None
-            self._child.send(answer)
+            # An answer can wait for the cluster, and must not delay the next deadline of the child.
+            task = self._worker.connection.until_closed(
+                self._send_answer(message, {*self._answers})
+            )
+            self._answers.add(task)
+            task.add_done_callback(self._answers.discard)
+            task.add_done_callback(lambda _: self._changed.set())
+
+    async def _send_answer(self, question: Question, earlier: set[asyncio.Task[None]]) -> None:
+        if earlier:
+            await asyncio.wait(earlier)
+        try:
+            async with asyncio.timeout(None) as self._answering:
+                answer = Answer(number=question.number, value=await self._answer(question))
+        except Exception as error:  # noqa: BLE001 - the function gets it
+            answer = Answer(number=question.number, error=Raised.of(error))
+        finally:
+            self._answering = None
+        self._child.send(answer)
 
     async def _answer(self, question: Question) -> Any:
         job, worker = self._job, self._worker

@@ -11,14 +11,11 @@ from typing import cast
 
 import msgspec
 
-from coterie.client.leases.holds import Hold
-from coterie.client.leases.session import SessionLease
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import failure_of, result_of, traceback_of
 from coterie.client.workers.calls import HandlerCall, Plan, error_context_of
 from coterie.client.workers.decisions import Decision, decide
 from coterie.errors import LockLost
-from coterie.launcher.children.grants import Grants
 from coterie.launcher.children.job import ChildHold, ChildJob
 from coterie.launcher.children.messages import Failure, GetStatus, Outcome, Status
 
@@ -30,10 +27,9 @@ class ChildCall(HandlerCall):
         send: sends a message to the parent.
     """
 
-    def __init__(self, plan: Plan, job: ChildJob, grants: Grants, send: Callable[[bytes], None]):
+    def __init__(self, plan: Plan, job: ChildJob, send: Callable[[bytes], None]):
         super().__init__(plan.handler, job, Context())
         self._plan, self._job, self._send = plan, job, send
-        self._grants = grants
         self._pid, self._subprocess_usage = os.getpid(), _subprocess_usage()
 
     def run(self, wait: Callable[[Awaitable[object], Context], object]) -> Outcome:
@@ -56,14 +52,6 @@ class ChildCall(HandlerCall):
         self._exit_if_forked(None)
         super().save_result(result)
         self._send(Outcome("returned", self._stored(result), is_provisional=True).encoded())
-
-    def on_acquire(self, session: SessionLease) -> None:
-        """Follow the session of a lock or another grant that the function acquires."""
-        self._grants.add_session(session)
-
-    def on_block(self, block: Hold) -> None:
-        """Follow a grant whose `with` block the function enters."""
-        self._grants.add_block(block)
 
     def _exit_if_forked(self, error: BaseException | None) -> None:
         """End a fork that has left the function, with the exit code that it would have in a script."""

@@ -13,14 +13,21 @@ from typing import Protocol
 
 import msgspec
 
-from coterie.client.rpc.connection import LOG
+from coterie.api.sessions import id_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import LOG, Connection
+from coterie.errors import ClientClosed, CoterieError
 from coterie.launcher.children.messages import (
     DUMP_STACKS,
     INTERRUPT,
     NEVER,
     STACKS_VARIABLE,
+    AboutJob,
+    Closed,
+    Deadline,
     FromChild,
     Message,
+    Opened,
 )
 from coterie.launcher.processes import Deadlines, Guarded, Stopped, ending_of
 from coterie.version import __version__
@@ -43,8 +50,11 @@ class Guest(Protocol):
     def deadlines(self) -> Deadlines:
         """Return when the guard has to signal and to kill the child."""
 
-    async def on_message(self, message: FromChild) -> None:
-        """Handle a message of the child. The next one is read afterwards."""
+    def on_message(self, message: AboutJob) -> None:
+        """Handle a message of the child."""
+
+    def on_lost_lock(self, detail: str) -> None:
+        """Note that the child is stopped because it has lost the grant of a block."""
 
     def on_stop(self) -> None:
         """Note that the child is being stopped."""
@@ -62,6 +72,9 @@ class ChildProcess:
         ending: how it has ended, when none of its processes is left.
         was_stopped_by_guard: the guard has signalled or killed it.
         stacks: the stacks of its threads just before it was killed.
+        deadline: the last one that it has reported for its leases.
+        grantees: the secrets of its sessions, and of its tickets, each with its FIFO queue.
+        freeing: after its end, the tasks that end these.
 
     Raises:
         OSError: the guard cannot be started.
@@ -72,10 +85,14 @@ class ChildProcess:
     ending: str | None = None
     was_stopped_by_guard = False
     stacks = ""
+    deadline = Deadline()
     _writer: asyncio.StreamWriter | None = None
     _is_stopped = False
 
-    def __init__(self, folder: Path):
+    def __init__(self, connection: Connection, folder: Path):
+        self._connection = connection
+        self.grantees: dict[str, str | None] = {}
+        self.freeing: list[asyncio.Task[None]] = []
         self._socket, theirs = socket.socketpair()
         # The application may have called `socket.setdefaulttimeout`.
         theirs.settimeout(None)
@@ -141,10 +158,24 @@ class ChildProcess:
             os.close(self._stacks_input)
             slow_start.cancel()
             writer.close()
+        self.freeing = [
+            self._connection.until_closed(self._free(*each)) for each in self.grantees.items()
+        ]
         self.ending = ending
         if self.guest is not None:
             self.guest.on_end()
         return ending
+
+    async def _free(self, secret: str, fifo: str | None) -> None:
+        """End a session or a ticket of the dead child. Otherwise, its grants would last until their TTL."""
+        request = (
+            operations.leave_fifo(fifo, secret)
+            if fifo
+            else operations.close_session(id_of(secret), session=secret)
+        )
+        # It may have ended already, or belong to another cluster.
+        with suppress(CoterieError, ClientClosed):
+            await self._connection.persist(request)
 
     async def _run_guarded(self, words: Sequence[str], environ: Mapping[str, str]) -> str:
         try:
@@ -170,7 +201,7 @@ class ChildProcess:
 
     def _deadlines(self) -> Deadlines:
         signal_at_ms, kill_at_ms = (NEVER, NEVER) if self.guest is None else self.guest.deadlines()
-        return 0 if self._is_stopped else signal_at_ms, kill_at_ms
+        return 0 if self._is_stopped else signal_at_ms, min(kill_at_ms, self.deadline.kill_at_ms)
 
     async def _listen(
         self, reader: asyncio.StreamReader, on_ready: Callable[[ChildProcess], None]
@@ -180,11 +211,25 @@ class ChildProcess:
                 self.version = version.decode().strip()
                 on_ready(self)
             while self.version == __version__ and (line := await reader.readline()):
-                message = _DECODER.decode(line)
-                if self.guest is not None:
-                    await self.guest.on_message(message)
+                self._on_message(_DECODER.decode(line))
         except (OSError, RecursionError, ValueError, msgspec.DecodeError) as error:
             # For example, the child has died in the middle of a message.
             LOG.debug("cannot read from a child process: %s", error)
         finally:
             self.stop()
+
+    def _on_message(self, message: FromChild) -> None:
+        if isinstance(message, Opened):
+            self.grantees[message.secret] = message.fifo
+        elif isinstance(message, Closed):
+            self.grantees.pop(message.secret, None)
+        elif isinstance(message, Deadline):
+            self.deadline = message
+            # A short lease could end before the next regular update.
+            self.guard.send_deadlines()
+            if message.is_lost:
+                if self.guest is not None:
+                    self.guest.on_lost_lock(message.detail)
+                self.stop()
+        elif self.guest is not None:
+            self.guest.on_message(message)
