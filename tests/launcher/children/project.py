@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import os
 import shutil
 import subprocess
@@ -10,6 +11,7 @@ import uuid
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from types import ModuleType
 from typing import IO, Any, Self
 
 import pytest
@@ -34,11 +36,13 @@ if hasattr(children, "parent"):  # Not on Windows.
     children.process.KILL_AFTER_MS = int(os.environ["KILL_AFTER_MS"])
 exec(pathlib.Path("at_import.py").read_text())
 import functions
+if os.environ.get("MORE_JOBS"):
+    functions.JOBS += __import__(os.environ["MORE_JOBS"]).JOBS
 LIMIT, RETRY_ON = os.environ.get("LIMIT"), os.environ.get("RETRY_ON")
 """
 APP = f"""{START}
 import builtins, coterie
-app = coterie.App("default")
+app = coterie.App(os.environ["TUBE_PREFIX"] + "default")
 retry_on = RETRY_ON and getattr(builtins, RETRY_ON)
 for each in functions.JOBS:
     app.job(max_run_time=None if each is functions.healthy else LIMIT, retry_on=retry_on)(each)
@@ -56,7 +60,7 @@ import os
 SECRET_KEY = "secret"
 INSTALLED_APPS = ["coterie.django"]
 OPTIONS = {
-    "PREFIX": "",
+    "PREFIX": os.environ["TUBE_PREFIX"],
     "MODULES": ["shop"],
     "ENQUEUE_ON_COMMIT": False,
     "RETRIES": int(os.environ.get("RETRIES", 0)),
@@ -84,16 +88,23 @@ if __name__ == "__main__":
 class Project:
     """All processes of its workers are killed at the end of its `with` block.
 
+    Args:
+        prefix: of its tube, so that several apps or Django projects can share a cluster.
+
     Attributes:
         variables: the environment of the next worker.
     """
 
-    def __init__(self, kind: str, folder: Path, client: Client, urls: Sequence[str]):
-        self.kind, self.folder, self.tube = kind, folder, client.tube("default")
+    def __init__(
+        self, kind: str, folder: Path, client: Client, urls: Sequence[str], prefix: str = ""
+    ):
+        self.kind, self.folder, self.tube = kind, folder, client.tube(f"{prefix}default")
+        self._modules: dict[str, str] = {}
         self._workers: list[subprocess.Popen[bytes]] = []
         self.variables = clean_environ(
             COTERIE_ENDPOINTS=",".join(urls),
             DJANGO_SETTINGS_MODULE="settings",
+            TUBE_PREFIX=prefix,
             # Time for the clean-up of a function on a slow machine. Tests of the kill set less.
             KILL_AFTER_MS="50000",
             **{MARK: uuid.uuid4().hex},
@@ -114,6 +125,12 @@ class Project:
             worker.kill()
             worker.wait()
         print(self.log[-20_000:])
+
+    def load(self, module: ModuleType) -> None:
+        """Give the next workers the `JOBS` of one more module, which must not import from `tests`."""
+        name = Path(shutil.copy(inspect.getfile(module), self.folder)).stem
+        self.variables["MORE_JOBS"] = name
+        self._modules = {each.__name__: name for each in module.JOBS}
 
     def start(
         self, *options: str, output: IO[bytes] | None = None, **variables: str
@@ -151,7 +168,8 @@ class Project:
         """Put a job, and return its id."""
         body = arguments or {}
         if self.kind != "app":
-            body = {"task": f"functions.{function}", "kwargs": body}
+            module = self._modules.get(function, "functions")
+            body = {"task": f"{module}.{function}", "kwargs": body}
         return self.tube.put(body, name=function, **({"keep": "1h"} | options)).job
 
     def result(self, job: int) -> Any:
