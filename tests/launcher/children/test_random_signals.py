@@ -1,5 +1,6 @@
-"""Workers of a real cluster, while their parents and children get random signals.
+"""Workers of a real cluster, while their parents and children get random signals, and the leader is killed.
 
+The jobs run in ordered groups, and take locks that the groups share.
 `COTERIE_WALKS=10` makes the run ten times as long.
 """
 
@@ -10,6 +11,7 @@ import signal
 import subprocess
 import time
 from collections import Counter, defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
@@ -19,19 +21,21 @@ import pytest
 from coterie.testing import ProcessCluster
 from tests.django.working import until
 from tests.host.systems import needs_linux
+from tests.launcher.children import lock_functions
 from tests.launcher.children.project import KINDS, Project, send
 from tests.walks import scaled
 
 SIGNALS = scaled(60)
 WORKERS, CONCURRENCY, GROUPS = 2, 3, 8
 TTR_S = 4
+SIGNALS_PER_LEADER = 15
 # A function needs no longer than this between its last event and its message to the parent.
 REPORT_S = 0.5
 
 
 @dataclass
 class Run:
-    """One call of the function `step`, with the time of each of its events."""
+    """One call of the function `locked_step`, with the time of each of its events."""
 
     number: int
     pid: int
@@ -43,15 +47,17 @@ class Run:
 
 
 class Nemesis:
-    """Sends signals, and replaces the workers that have ended.
+    """Sends signals, kills leaders, and replaces the workers that have ended.
 
     Attributes:
         kills: when a child got a signal that can end it, by its process id.
         absences: when the parent of a child was killed, or frozen for longer than a lease.
+        outages: when each leader was killed, and when all nodes were ready again.
     """
 
-    def __init__(self, project: Project, rng: random.Random):
-        self._project, self._rng = project, rng
+    def __init__(self, project: Project, cluster: ProcessCluster, rng: random.Random):
+        self._project, self._cluster, self._rng = project, cluster, rng
+        self.outages: list[tuple[float, float]] = []
         self.workers = [self._start() for _ in range(WORKERS)]
         self.kills: dict[int, list[float]] = defaultdict(list)
         self.absences: dict[int, list[float]] = defaultdict(list)
@@ -94,6 +100,14 @@ class Nemesis:
             time.sleep(frozen_s)
             worker.send_signal(signal.SIGCONT)
 
+    def replace_leader(self) -> None:
+        """Kill the leader, and restart that node after the election. Another thread may send signals meanwhile."""
+        began = time.time()
+        node = self._cluster.kill()
+        self._cluster.leader()
+        self._cluster.restart(node)
+        self.outages.append((began, time.time()))
+
     def _note(self, child: int, name: str) -> None:
         # The third SIGTERM or SIGINT has its default effect.
         self._stop_signals[child] += name in {"TERM", "INT"}
@@ -103,8 +117,12 @@ class Nemesis:
     def has_lost_the_result(self, run: Run) -> bool:
         """Return whether the child was killed just as its function returned, or its parent was absent then."""
         began, ended = run.times["started"], run.times["completed"]
-        faults = self.kills[run.pid] + self.absences[run.pid]
-        return any(began - REPORT_S <= at <= ended + REPORT_S for at in faults)
+        # Without a leader, the parent keeps the result until it can report it.
+        reported = max([ended, *(end for start, end in self.outages if start <= ended + REPORT_S)])
+        faults = ((self.kills[run.pid], ended), (self.absences[run.pid], reported))
+        return any(
+            began - REPORT_S <= at <= end + REPORT_S for times, end in faults for at in times
+        )
 
 
 def runs_of(project: Project) -> list[Run]:
@@ -126,8 +144,15 @@ def test_jobs_are_complete_and_in_order_and_no_process_is_left(
     coterie_fresh_cluster: ProcessCluster, tmp_path: Path, rng: random.Random, kind: str
 ) -> None:
     cluster = coterie_fresh_cluster
-    with Project(kind, tmp_path, cluster.client(), cluster.urls) as project:
-        project.variables |= {"LIMIT": "0.4s", "RETRIES": "1000", "KILL_AFTER_MS": "3000"}
+    client = cluster.client()
+    for grant, name in lock_functions.SHARED:
+        lock_functions.create(client, grant, name, lock_functions.SHARED_TTL)
+    with (
+        Project(kind, tmp_path, client, cluster.urls) as project,
+        ThreadPoolExecutor(1) as background,
+    ):
+        project.load(lock_functions)
+        project.variables |= {"LIMIT": "0.6s", "RETRIES": "1000", "KILL_AFTER_MS": "3000"}
         tube, jobs = project.tube, []
         tube.configure(group_limit=1, max_failures=0, retry_delay="50ms", retry_delay_max="50ms")
 
@@ -135,13 +160,20 @@ def test_jobs_are_complete_and_in_order_and_no_process_is_left(
             view = tube.show()
             return view.ready + view.reserved + view.retrying + view.delayed
 
-        nemesis = Nemesis(project, rng)
-        for _ in range(SIGNALS):
+        nemesis, replacements = Nemesis(project, cluster, rng), []
+        for count in range(SIGNALS):
             for _ in range(5 * GROUPS - unfinished()):
                 arguments = {"number": len(jobs), "group": f"g{len(jobs) % GROUPS}"}
-                jobs.append(project.put("step", arguments, group=arguments["group"], ttr=TTR_S))
+                jobs.append(
+                    project.put("locked_step", arguments, group=arguments["group"], ttr=TTR_S)
+                )
+            if count % SIGNALS_PER_LEADER == SIGNALS_PER_LEADER // 2:
+                replacements.append(background.submit(nemesis.replace_leader))
             time.sleep(rng.uniform(0, 2))
             nemesis.strike()
+        project.open_gate()
+        for each in replacements:
+            each.result()
         until(lambda: nemesis.restart() or not unfinished())
         for worker in nemesis.workers:
             worker.terminate()
@@ -151,6 +183,7 @@ def test_jobs_are_complete_and_in_order_and_no_process_is_left(
 
     assert states == {"done": len(jobs)}
     assert [each for each in runs if "overlapped" in each.times] == []
+    assert [each for each in runs if "shared its lock" in each.times] == []
     for group in range(GROUPS):
         numbers = [each.number for each in runs if each.number % GROUPS == group]
         assert numbers == sorted(numbers)
@@ -163,3 +196,4 @@ def test_jobs_are_complete_and_in_order_and_no_process_is_left(
                 repeated += 1
                 assert nemesis.has_lost_the_result(run), f"a complete run was repeated: {own}"
     print(f"{len(jobs)} jobs, {len(runs)} runs, {repeated} repeated after a kill; {nemesis.sent}")
+    print("outages in seconds:", [round(end - start, 1) for start, end in nemesis.outages])
