@@ -318,9 +318,10 @@ async def blocks_its_loop_under_a_lock():
         client.session(ttl="1h") as lasting,
         lasting.lock("other"),
         client.session(ttl="4s") as session,
-        session.lock("report"),
+        session.lock("report") as lock,
     ):
-        gated()
+        time.sleep(6)
+        return lock.state
 
 
 @job
@@ -388,6 +389,16 @@ def leaves_a_lock(how):
             dies("SIGKILL")
         signal.signal(signal.SIGUSR2, signal.SIG_IGN)
         gated()
+
+
+@job
+async def catches_an_error_under_a_lock():
+    with suppress(KeyError):
+        async with coterie.AsyncClient() as client, client.lock("report", ttl="1h"):
+            raise KeyError
+    if not os.fork():
+        os._exit(0)
+    gated()
 
 
 @job

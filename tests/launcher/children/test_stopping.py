@@ -190,12 +190,16 @@ def test_a_thread_of_a_coroutine_is_killed_before_the_lost_lock_can_be_granted_a
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("name", ["blocks_its_loop_under_a_lock", "holds_the_gil_under_a_lock"])
-def test_a_function_that_blocks_the_renewals_of_its_lock_is_killed(
-    project: Project, name: str
-) -> None:
+def test_a_coroutine_that_blocks_its_loop_keeps_its_lock(project: Project) -> None:
+    job = project.put("blocks_its_loop_under_a_lock")
+    project.burst()
+    assert project.result(job) == "held"
+
+
+@pytest.mark.long
+def test_a_function_that_blocks_the_renewals_of_its_lock_is_killed(project: Project) -> None:
     """Its process cannot notice the loss, and would work beside the next holder."""
-    job = project.put(name)
+    job = project.put("holds_the_gil_under_a_lock")
     project.start()
     [child] = project.pids("started", 1)
     view = project.until_free(job)
