@@ -9,7 +9,6 @@ import builtins
 import ctypes
 import logging.config
 import os
-import random
 import signal
 import socket
 import subprocess
@@ -562,35 +561,6 @@ async def serves_async(user=None, fails=False):
 
 
 # For the random signals.
-
-
-@job
-def step(number, group):
-    """Work for about as long as the time limit. Until all its processes have ended, a run holds the lock of its group."""
-    import fcntl  # Not on Windows.
-
-    rng = random.Random()
-    run = f"{number}:{rng.getrandbits(48)}"
-    lock = os.open(f"{group}.lock", os.O_WRONLY | os.O_CREAT)
-    try:
-        note(f"started:{run}:{time.time()}")
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            note(f"overlapped:{run}:{time.time()}")
-        length_s = rng.uniform(0, 1.2) * float(os.environ["LIMIT"].removesuffix("s"))
-        if rng.random() < 0.2:
-            words = ["sh", "-c", f"trap '' TERM; sleep {length_s:f}; true"]
-            subprocess.run(words, pass_fds=[lock], start_new_session=rng.random() < 0.5, check=True)
-        else:
-            time.sleep(length_s)
-        os.close(lock)
-        note(f"completed:{run}:{time.time()}")
-    except BaseException as error:
-        # This can follow "completed": the exception was still raised inside the function.
-        note(f"interrupted:{run}:{time.time()}")
-        if isinstance(error, Exception) or rng.random() < 0.5:
-            raise
 
 
 # Only for Django.
