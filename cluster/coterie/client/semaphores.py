@@ -6,7 +6,7 @@ from typing import Any, ClassVar
 
 from coterie.api.schema.durations import Length
 from coterie.client.leases.grants import HeldBySession
-from coterie.client.leases.holds import Grant
+from coterie.client.leases.holds import Grant, ProcessHolder
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
@@ -178,4 +178,5 @@ class AsyncSemaphore(AsyncUnits):
             >>> settings = await client.semaphore("gpus").set_limit(4)
             >>> await client.semaphore("gpus").delete()
         """
+        await ProcessHolder.current.send_postponed([self.name])
         await self._connection.call(operations.delete_semaphore(self.name))

@@ -13,6 +13,7 @@ import anyio
 import pytest
 
 from coterie import AsyncClient, LockLost
+from coterie.client.leases import holds
 from coterie.client.leases.offloading import BlockThreads
 from coterie.client.rpc.requests import Request
 from coterie.testing import VirtualCluster
@@ -141,6 +142,23 @@ async def test_the_wait_does_not_spin_in_a_cancelled_scope_of_anyio(
     work.may_end.set()
     await task
     assert lock.state == "free"
+
+
+async def test_a_long_wait_is_logged(
+    client: AsyncClient,
+    work: Work,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def block() -> None:
+        async with client.lock("x"):
+            await gives_up_on(work)
+
+    monkeypatch.setattr(holds, "THREADS_WARNING_S", 0)
+    task = asyncio.create_task(block())
+    await until(lambda: 'the block of lock "x" waits' in caplog.text)
+    work.may_end.set()
+    await task
 
 
 async def test_the_wait_ends_with_the_grant(

@@ -8,6 +8,7 @@ import asyncio
 import builtins
 import ctypes
 import logging.config
+import multiprocessing
 import os
 import signal
 import socket
@@ -25,6 +26,7 @@ import coterie
 from coterie.client.rpc import operations
 
 JOBS = []
+CLIENTS = []
 # Ignores SIGTERM, and prints a line when it does.
 STUBBORN = ("sh", "-c", "trap '' TERM; echo; exec sleep 600")
 
@@ -388,6 +390,52 @@ def leaves_a_lock(how):
             dies("SIGKILL")
         signal.signal(signal.SIGUSR2, signal.SIG_IGN)
         gated()
+
+
+@job
+def uses_a_lasting_client():
+    CLIENTS.append(coterie.Client())
+    with CLIENTS[-1].lock("report"):
+        note("started")
+
+
+@job
+async def fails_after(what):
+    note("started")
+    if what == "wait for a lock":
+        CLIENTS.append(coterie.AsyncClient())
+        waiting = asyncio.create_task(CLIENTS[-1].lock("busy").acquire())
+        while not (await CLIENTS[-1].lock("busy").show()).waiters:
+            await asyncio.sleep(0.01)
+        await asyncio.wait_for(waiting, 0)
+    elif what == "subprocess":
+        os.waitid(os.P_PID, subprocess.Popen(["true"]).pid, os.WEXITED | os.WNOWAIT)
+    elif what == "timer":
+        (timer := threading.Timer(3_600, int)).start()
+        timer.cancel()
+    else:
+        with futures.ProcessPoolExecutor(1, multiprocessing.get_context(what)) as pool:
+            pool.submit(int).result()
+    raise KeyError("bolts")
+
+
+@job
+async def blocks_until_its_lock_is_lost():
+    async with coterie.AsyncClient() as client, client.lock("report", ttl="10s"):
+        try:
+            gated()
+        finally:
+            note("cleaned up")
+
+
+@job
+async def blocks_between_two_locks():
+    async with coterie.AsyncClient() as client, client.session(ttl="4s") as session:
+        for _ in range(2):
+            async with session.lock("report"):
+                pass
+            time.sleep(5)
+        return session.state
 
 
 @job

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -22,7 +23,7 @@ from tests.host.systems import needs_linux
 
 pytest.importorskip("resource", reason="Windows has no children")
 
-from coterie.launcher.children import releases, work
+from coterie.launcher.children import grants, releases, work
 from coterie.launcher.children.grants import Grants
 from coterie.launcher.children.messages import NEVER, Closed, Deadline, FromChild, Opened
 
@@ -41,7 +42,7 @@ class Child:
         self.work: set[object] = set()
         self.secrets: set[str] = set()
         self.deadline = Deadline()
-        self.grants = Grants(self._receive, self.work.copy)
+        self.grants = Grants(self._receive, self.work.copy, time.sleep)
         self.grants.begin_job(JOB)
 
     def _receive(self, data: bytes) -> None:
@@ -57,6 +58,7 @@ class Child:
 @pytest.fixture
 def child(monkeypatch: pytest.MonkeyPatch) -> Iterator[Child]:
     monkeypatch.setattr(releases, "DELAY_MS", 3_600_000)
+    monkeypatch.setattr(grants, "SETTLE_MS", 0)
     monkeypatch.setattr(ProcessHolder, "current", (found := Child()).grants)
     yield found
     for thread in threading.enumerate():
@@ -152,6 +154,14 @@ def test_that_also_holds_for_one_of_several_locks(coterie: VirtualCluster) -> No
     session = coterie.client().session().open()
     fail_in(session.locks("x", "y"))
     assert session.lock("y").acquire(blocking=False)
+
+
+@pytest.mark.usefixtures("child")
+@pytest.mark.parametrize("kind", ["semaphore", "turn"])
+def test_a_function_can_delete_what_it_has_left(coterie: VirtualCluster, kind: str) -> None:
+    client = coterie.client()
+    fail_in(grant_of(client, kind))
+    (client.fifo if kind == "turn" else client.semaphore)("x").delete()
 
 
 def test_a_slow_hook_does_not_release_beside_the_work_of_its_function(

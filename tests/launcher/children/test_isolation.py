@@ -122,6 +122,8 @@ def test_the_tasks_of_a_coroutine_that_fails_end_before_its_job_is_free(project:
     project.start()
     assert project.until_free(job).last_error.type == "KeyError"
     assert len(project.pids("cancelled")) == 1
+    # A task of Django has an event loop of its own, whose end cancels the other tasks.
+    assert ("left running: task " in project.log) == (project.kind == "app")
 
 
 def test_an_error_in_a_loop_over_an_async_generator_does_not_replace_its_child(
@@ -131,6 +133,26 @@ def test_an_error_in_a_loop_over_an_async_generator_does_not_replace_its_child(
     project.put("healthy")
     project.burst()
     assert project.pids("started", 1) == project.pids("healthy")
+
+
+@only_app
+def test_work_that_has_ended_does_not_replace_a_child(
+    project: Project, coterie: VirtualCluster
+) -> None:
+    coterie.client().lock("busy").acquire()
+    project.at_import("children.grants.SETTLE_MS = 30_000")
+    cases = "timer", "subprocess", "spawn", "forkserver", "wait for a lock"
+    jobs = [project.put("fails_after", {"what": each}) for each in cases]
+    project.burst()
+    errors = [project.tube.job(each).last_error.type for each in jobs]
+    assert errors == [*["KeyError"] * 4, "TimeoutError"]
+    assert len(set(project.pids("started"))) == 1
+
+
+def test_a_child_with_an_open_client_exits_quietly(project: Project) -> None:
+    project.put("uses_a_lasting_client")
+    project.burst()
+    assert "Traceback" not in project.log
 
 
 def test_a_job_that_fills_the_output_does_not_block_the_worker(project: Project) -> None:

@@ -191,9 +191,22 @@ def test_a_thread_of_a_coroutine_is_killed_before_the_lost_lock_can_be_granted_a
 
 @pytest.mark.long
 def test_a_coroutine_that_blocks_its_loop_keeps_its_lock(project: Project) -> None:
-    job = project.put("blocks_its_loop_under_a_lock")
-    project.burst()
-    assert project.result(job) == "held"
+    jobs = project.put("blocks_its_loop_under_a_lock"), project.put("blocks_between_two_locks")
+    project.burst("--concurrency", "2")
+    assert [*map(project.result, jobs)] == ["held"] * 2
+
+
+@pytest.mark.long
+def test_a_coroutine_that_blocks_its_loop_is_interrupted_at_a_loss(
+    project: Project, coterie: VirtualCluster
+) -> None:
+    job = project.put("blocks_until_its_lock_is_lost")
+    project.start()
+    project.pids("started", 1)
+    take_lock_away(coterie, "revocation")
+    error = project.until_free(job).last_error
+    assert (error.type, "revoked" in error.message) == ("LockLost", True)
+    assert project.pids("cleaned up")
 
 
 @pytest.mark.long
