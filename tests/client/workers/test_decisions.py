@@ -17,7 +17,7 @@ HINDERED, UNREPEATABLE = Ended("hindered", LOST), Ended("unrepeatable", ValueErr
 
 ANY, LAST, ENDLESS = Rules(), Rules(is_last=True), Rules(is_endless=True)
 ONLY_OS, NO_RETRY = Rules(retry_on=(OSError,)), Rules(has_retry=False)
-STOPPING, NOT_HELD = {"is_stopping": True}, {"is_held": False}
+STOPPING, NOT_HELD = {"is_stopping": True}, {"state": "lost"}
 
 TABLE: list[tuple[Ended, Rules, Reason | None, dict[str, Any], str]] = [
     (RETURNED, ANY, None, {}, "done"),
@@ -27,6 +27,8 @@ TABLE: list[tuple[Ended, Rules, Reason | None, dict[str, Any], str]] = [
     (RETURNED, ENDLESS, None, STOPPING, "done"),
     (RETURNED, ENDLESS, "stop", STOPPING, "release"),
     (RETURNED, ENDLESS, "limit", {}, "retry"),
+    (RETURNED, ENDLESS, "loss", NOT_HELD, "release"),
+    (RETURNED, ENDLESS, "limit", {"state": "free"}, "done"),
     (INCOMPLETE, ANY, None, {}, "release"),
     (INCOMPLETE, ANY, "stop", STOPPING, "release"),
     (INCOMPLETE, ANY, "cancel", {}, "cancelled"),
@@ -69,8 +71,10 @@ def test_the_table_has_each_end() -> None:
 def test_only_a_return_is_done_and_only_an_error_or_a_limit_is_a_failure() -> None:
     ends, rules = ({row[at] for row in TABLE} for at in (0, 1))
     reasons, flags = (None, *get_args(Reason)), (False, True)
-    for ended, own, reason, stops, holds in itertools.product(ends, rules, reasons, flags, flags):
-        decision = decide(ended, own, reason, is_stopping=stops, is_held=holds)
+    for ended, own, reason, stops, state in itertools.product(
+        ends, rules, reasons, flags, ("held", "lost", "free")
+    ):
+        decision = decide(ended, own, reason, is_stopping=stops, state=state)
         assert decision != "done" or ended.how == "returned"
         assert decision not in {"retry", "give up"} or ended.error or reason == "limit"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import subprocess
 import threading
@@ -227,3 +228,20 @@ async def test_the_work_of_a_process(monkeypatch: pytest.MonkeyPatch) -> None:
         task.cancel(), thread.join(), call.result(), cat.communicate()
         assert during >= {call, task, thread, cat.pid}
         assert not (work.work_in_progress(loop) - before) & during - {*threading.enumerate()}
+
+
+@needs_linux
+def test_a_subprocess_is_work_whichever_thread_has_started_it() -> None:
+    """Python forgets a thread just before its end, and does not know those of `_thread` at all."""
+    started, may_end = [], threading.Event()
+
+    def start() -> None:
+        started.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
+        may_end.wait()
+
+    _thread.start_new_thread(start, ())
+    until(lambda: started)
+    with started[0] as cat:
+        found = work.work_in_progress(None)
+        may_end.set()
+    assert cat.pid in found

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Literal, NamedTuple, TypeAlias
 
-from coterie.client.leases.holds import Reason
+from coterie.client.leases.holds import Reason, State
 from coterie.errors import LockLost
 
 ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
@@ -66,7 +66,7 @@ def decide(
     reason: Reason | None = None,
     *,
     is_stopping: bool = False,
-    is_held: bool = True,
+    state: State = "held",
 ) -> Decision:
     """Return the decision on an attempt.
 
@@ -74,9 +74,9 @@ def decide(
         reason: the first reason for which the function was interrupted.
         is_stopping: its worker is stopping. systemd and Ctrl-C signal all processes, so the stop may have
             caused the error by killing a subprocess.
-        is_held: the function has not ended its job itself, and the lease is not lost.
+        state: the state of its grant; `free` if the function has ended its job or task itself.
     """
-    if ended.how == "returned" and not (rules.is_endless and reason and is_held):
+    if ended.how == "returned" and not (rules.is_endless and reason and state != "free"):
         return "done"
     if ended.how == "unrepeatable":
         return "give up"
@@ -90,6 +90,7 @@ def decide(
     is_allowed = reason == "limit" or isinstance(ended.error, rules.retry_on)
     is_retried = ended.how == "hindered" or (rules.has_retry and is_allowed)
     # The program must not hear that a job is given up if another worker may have that job.
+    is_held = state in {"held", "grace"}
     return "retry" if not is_held or (is_retried and not rules.is_last) else "give up"
 
 

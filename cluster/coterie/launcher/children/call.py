@@ -11,6 +11,7 @@ from typing import cast
 
 import msgspec
 
+from coterie.client.leases.holds import State
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import failure_of, result_of, traceback_of
 from coterie.client.workers.calls import HandlerCall, Plan, error_context_of
@@ -108,8 +109,8 @@ class ChildCall(HandlerCall):
         except LockLost:
             return "retry"
         reason = status.interruption.reason if status.interruption else None
-        is_held = status.why_lost is None
-        return decide(ended, rules, reason, is_stopping=status.is_stopping, is_held=is_held)
+        state: State = "held" if status.why_lost is None else "lost"
+        return decide(ended, rules, reason, is_stopping=status.is_stopping, state=state)
 
 
 def _failure_of(error: BaseException | None) -> Failure:
