@@ -8,7 +8,6 @@ import asyncio
 import builtins
 import ctypes
 import logging.config
-import multiprocessing
 import os
 import signal
 import socket
@@ -409,11 +408,14 @@ async def fails_after(what):
             await asyncio.sleep(0.01)
         await asyncio.wait_for(waiting, 0)
     elif what == "subprocess":
-        os.waitid(os.P_PID, subprocess.Popen(["true"]).pid, os.WEXITED | os.WNOWAIT)
+        process = subprocess.Popen(["true"])
+        os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
     elif what == "timer":
         (timer := threading.Timer(3_600, int)).start()
         timer.cancel()
     else:
+        import multiprocessing  # The simulation of Windows cannot import it.
+
         with futures.ProcessPoolExecutor(1, multiprocessing.get_context(what)) as pool:
             pool.submit(int).result()
     raise KeyError("bolts")
