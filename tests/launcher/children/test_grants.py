@@ -214,7 +214,7 @@ def test_only_a_complete_job_may_leave_a_lock(
 
 @needs_linux
 async def test_the_work_of_a_process(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An idle pool is no work."""
+    """The threads of an idle pool do not count as work."""
     monkeypatch.setattr(ThreadPoolExecutor, "submit", ThreadPoolExecutor.submit)
     work.follow_pools()
     loop, may_end = asyncio.get_running_loop(), threading.Event()

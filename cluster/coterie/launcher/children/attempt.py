@@ -139,7 +139,10 @@ class ChildAttempt:
                 self._child.stop()
 
     async def _until_grants_are_free(self) -> None:
-        """Otherwise, a retry with `wait=0` would take its own old lock for that of another process, and skip the work."""
+        """Wait until the sessions and tickets of the dead child have ended.
+
+        Otherwise, a retry with `wait=0` would take its own old lock for that of another process, and skip the work.
+        """
         # In an outage, a stop or another interruption must not wait. The requests then continue in the background.
         with suppress(asyncio.CancelledError):
             if self._hold.interruption is None:

@@ -1,4 +1,4 @@
-"""The releases that a child has postponed; `grants.py` says why.
+"""The releases that a child postpones after an exception, because its attempt may fail and leave work running.
 
 The event loop of a hold may be blocked or closed by then, and so may its client. So these releases are sent from
 whichever thread needs them.
