@@ -1,4 +1,4 @@
-"""Pass the interruption of a job on to its task, which has no job whose state it could check."""
+"""Pass the interruption of a job on to its task, which need not check the state of that job."""
 
 from __future__ import annotations
 
@@ -26,19 +26,14 @@ def call_task(hold: Hold, function: Callable[[], Any], on_return: Callable[[obje
     `SystemExit`, so that it rolls back its transaction. In a thread, it continues.
 
     Raises:
-        TimeoutError: its time limit has interrupted the task.
-        LockLost: a stop, a cancel or a loss has interrupted the task.
+        LockLost: the task was interrupted.
     """
     try:
         if iscoroutinefunction(function):
             return asyncio.run(_call_async(hold, function, on_return))
         return on_return(call_function(hold, function))
     except BaseException as error:
-        if hold.interruption is None:
-            raise
-        if hold.interruption.reason == "limit":
-            raise TimeoutError(f"{hold.interruption.why}, its TIME_LIMIT") from error
-        if isinstance(error, Exception):
+        if hold.interruption is None or isinstance(error, Exception):
             raise
         raise hold.loss() from error
 

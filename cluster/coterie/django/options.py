@@ -101,7 +101,7 @@ class TaskOptions(Section, frozen=True):
         super().__post_init__()
         self.retried_errors()
 
-    def retried_errors(self) -> ErrorClasses:
+    def retried_errors(self) -> ErrorClasses | None:
         """Return the classes of RETRY_ON, or raise `ValueError`."""
         return checked_error_classes("RETRY_ON", _imported(self.retry_on))
 

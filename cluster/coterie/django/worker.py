@@ -14,20 +14,22 @@ from typing import Any
 
 from django.core.cache import caches, close_caches
 from django.db import close_old_connections, connections
+from django.dispatch import dispatcher
 from django.utils import timezone
 
 from coterie.api.schema.durations import ms_of, optional_ms
 from coterie.client.functions.dispatch import table_worker
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
+from coterie.client.leases.holds import Hold
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import current_call
 from coterie.client.rpc.native_threads import is_gevent
 from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job, Worker
-from coterie.client.sync.mixins import handle_for, inner_of
+from coterie.client.sync.mixins import handle_for, inner_of, run_with_async
 from coterie.client.workers.calls import Plan
-from coterie.client.workers.decisions import Ended, Rules
+from coterie.client.workers.decisions import HINDERED_RUNS, Ended, Rules
 from coterie.client.workers.worker import setup_of
 from coterie.django import results
 from coterie.django.calls import Call, bind, call_in
@@ -39,15 +41,34 @@ from coterie.errors import CoterieError
 
 @dataclass(frozen=True, kw_only=True)
 class TaskContext(tasks.TaskContext):  # type: ignore[name-defined]  # of either package
-    """Django's context, with the times of the task, in UTC. A retry changes neither.
+    """Django's context, with the job of the task, and its times in UTC. A retry changes neither time.
 
     Attributes:
         created_at: when the task was enqueued.
         due_at: its `run_after`, or the time of its schedule, or else `created_at`.
+        job: its `Job`; an `async` task awaits the methods. None if no worker runs the task, as in tests.
     """
 
     created_at: datetime
     due_at: datetime
+    job: Any = None
+
+
+class _AwaitedJob:
+    """The job of an `async` task, like an `AsyncJob`. That one belongs to another event loop than the task."""
+
+    def __init__(self, job: Job) -> None:
+        self._job = job
+
+    def __str__(self) -> str:
+        return str(self._job)
+
+    def __getattr__(self, name: str) -> Any:
+        if not iscoroutinefunction(getattr(AsyncJob, name, None)):
+            return getattr(self._job, name)
+        return lambda *args, **kwargs: run_with_async(
+            self._job, lambda inner: getattr(inner, name)(*args, **kwargs)
+        )
 
 
 def task_worker(
@@ -104,15 +125,23 @@ class _Tasks:
             except (LookupError, TypeError) as error:
                 timeout_ms = ms_of(config.options.unknown_task_timeout)
                 return Ended("unrepeatable", error, waits_ms=timeout_ms)
-            return self._run(job, call, result, may_have_timed_out=job.failures > options.retries)
+            return self._run(job, call, result)
 
+        def on_give_up(job: AsyncJob, error: BaseException, is_logged: bool) -> None:
+            # A new child has not run the task.
+            running = result or self._running_result(handle_for(Job, job, self._client), call)
+            self._report_failure(running, error)
+            if not (is_logged or _prints_errors(signals.logger)):
+                LOG.error("%s has failed, and is not retried", job, exc_info=error)
+
+        runs = job.failures + 1
         rules = Rules(
-            options.retried_errors(),
-            has_retry=job.failures < options.retries,
-            is_last=job.failures + 1 == job.max_failures,
+            has_retry=runs <= options.retries,
+            has_rerun=runs < max(HINDERED_RUNS, options.retries + 1),
+            is_last=runs == job.max_failures,
         )
         limit_ms = optional_ms(options.time_limit, "TIME_LIMIT")
-        return Plan(handle, limit_ms, rules, lambda error: self._report_failure(job, result, error))
+        return Plan(handle, limit_ms, rules, options.retried_errors(), on_give_up)
 
     def _running_result(self, job: Job, call: Call) -> Any:
         """Return the `TaskResult` of a task that starts; raise `LookupError` or `TypeError` if this version cannot run it."""
@@ -130,7 +159,7 @@ class _Tasks:
             worker_ids=results.worker_ids(self._earlier_attempts(job) + 1, process_name()),
         )
 
-    def _run(self, job: Job, call: Call, result: Any, *, may_have_timed_out: bool) -> Ended | None:
+    def _run(self, job: Job, call: Call, result: Any) -> Ended | None:
         """Run a task, and save its result in the current call."""
         task = result.task
         context = [_context_of(job, call, result)] if task.takes_context else []
@@ -139,16 +168,17 @@ class _Tasks:
             self._reuse_backends()
         close_old_connections()
         try:
-            if may_have_timed_out:
-                self._raise_if_timed_out(job)
             signals.task_started.send(self._sender, task_result=result)
-            function = partial(task.func, *context, *result.args, **result.kwargs)
-            done = call_task(hold_of(inner_of(job)), function, partial(_save, result))
+            # The result has a copy of the arguments, which must stay JSON even if the task changes them.
+            function = partial(task.func, *context, *call.args, **call.kwargs)
+            hold = hold_of(inner_of(job))
+            done = call_task(hold, function, partial(_save, hold, result))
             if isinstance(done, Exception):
                 # The work is done, and must not be repeated because of its value.
                 return Ended("unrepeatable", done)
-            # An error of a receiver must not repeat the task.
-            signals.task_finished.send_robust(self._sender, task_result=done)
+            if done is not None:
+                # An error of a receiver must not repeat the task.
+                _send_finished(self._sender, done)
             return None
         finally:
             _reset_connections()
@@ -171,23 +201,21 @@ class _Tasks:
                 return self._client.tube(job.tube).job(job.id).failures
         return job.failures
 
-    def _report_failure(self, job: Job, result: Any, error: BaseException) -> None:
-        """Send the signal for a task that has failed for good, unless it is unknown, and log it."""
-        if result is not None:
-            # The context of the error has the caches of the task's thread, which may already run the next task.
-            self._reuse_backends()
-            failed = results.failed(result, error)
-            send_failure(signals.task_finished.send_robust, self._sender, failed, error)
-            _reset_connections()
-        if result is None or not _django_prints_errors():
-            LOG.error("%s has failed, and is not retried", job, exc_info=error)
+    def _report_failure(self, result: Any, error: BaseException) -> None:
+        """Send the signal for a task that has failed for good."""
+        # The context of the error has the caches of the task's thread, which may already run the next task.
+        self._reuse_backends()
+        failed = results.failed(result, error)
+        send_failure(_send_finished, self._sender, failed, error)
+        _reset_connections()
 
-    def _raise_if_timed_out(self, job: Job) -> None:
-        """Raise the error of a previous attempt that was killed or hung after its time limit, and could not give the job up."""
-        with suppress(CoterieError):
-            last = self._client.tube(job.tube).job(job.id).last_error
-            if last is not None and last.type == TimeoutError.__name__:
-                raise TimeoutError(last.message)
+
+def _send_finished(sender: type, task_result: Any) -> None:
+    """Send `task_finished`, and log the errors of its receivers."""
+    for _, response in signals.task_finished.send_robust(sender, task_result=task_result):
+        if isinstance(response, Exception) and not _prints_errors(dispatcher.logger):
+            text = "a receiver of task_finished has failed for %s"
+            LOG.error(text, task_result.task.module_path, exc_info=response)
 
 
 def send_failure(
@@ -221,14 +249,17 @@ def _context_of(job: Job, call: Call, result: Any) -> TaskContext:
     if call.enqueued_at is not None:
         created_at = call.enqueued_at.astimezone(UTC)
         due_at = created_at if call.run_after is None else job.due_at
-    return TaskContext(task_result=result, created_at=created_at, due_at=due_at)
+    own = _AwaitedJob(job) if iscoroutinefunction(result.task.func) else job
+    return TaskContext(task_result=result, created_at=created_at, due_at=due_at, job=own)
 
 
-def _save(result: Any, value: object) -> Any:
-    """Return the successful `TaskResult`, or the reason why the value cannot be stored.
+def _save(hold: Hold, result: Any, value: object) -> Any:
+    """Return the successful `TaskResult`, or the reason why the value cannot be stored; None if the task has ended its job.
 
     From now on, the job is done even if its process is killed while it waits for a thread or a receiver.
     """
+    if hold.grant is None:
+        return None
     try:
         done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
         stored = results.job_result(results.with_value(done, normalize_json(value)))
@@ -240,14 +271,14 @@ def _save(result: Any, value: object) -> Any:
     return done
 
 
-def _django_prints_errors() -> bool:
-    """Return whether Django's log of a failed task reaches a stream or a file.
+def _prints_errors(first: logging.Logger) -> bool:
+    """Return whether the errors of one of Django's loggers reach a stream or a file.
 
-    With its default settings and without DEBUG, Django 6 only mails it to the ADMINS.
+    With its default settings and without DEBUG, Django only mails them to the ADMINS.
     """
-    logger: logging.Logger | None = signals.logger
-    record = logging.makeLogRecord({"name": signals.logger.name, "levelno": logging.ERROR})
-    if not signals.logger.isEnabledFor(logging.ERROR):
+    logger: logging.Logger | None = first
+    record = logging.makeLogRecord({"name": first.name, "levelno": logging.ERROR})
+    if not first.isEnabledFor(logging.ERROR):
         return False
     while logger is not None:
         for handler in logger.handlers:
@@ -256,4 +287,4 @@ def _django_prints_errors() -> bool:
                 return True
         logger = logger.parent if logger.propagate else None
     # Without any handler, Python prints it.
-    return not signals.logger.hasHandlers()
+    return not first.hasHandlers()

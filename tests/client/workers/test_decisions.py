@@ -9,14 +9,17 @@ import pytest
 
 from coterie.client.leases.holds import Reason, lock_lost
 from coterie.client.workers.decisions import Ended, How, Rules, decide, ended_by
+from coterie.errors import Definite, NoLeader, PutIncomplete, Refused, Timeout
 
 LOST = lock_lost("lock", "report", 7, "it was revoked")
+REFUSED = Refused("it is held", code="lock_held", status=409, reason={})
 RETURNED, INCOMPLETE, SKIPPED = Ended("returned"), Ended("incomplete"), Ended("skipped")
 RAISED, EXITED = Ended("raised", KeyError()), Ended("exited", SystemExit())
 HINDERED, UNREPEATABLE = Ended("hindered", LOST), Ended("unrepeatable", ValueError())
+UNLISTED, UNKNOWN = RAISED._replace(is_listed=False), HINDERED._replace(waits_ms=1)
 
 ANY, LAST, ENDLESS = Rules(), Rules(is_last=True), Rules(is_endless=True)
-ONLY_OS, NO_RETRY = Rules(retry_on=(OSError,)), Rules(has_retry=False)
+NO_RETRY, NO_RERUN = Rules(has_retry=False), Rules(has_rerun=False)
 STOPPING, NOT_HELD = {"is_stopping": True}, {"state": "lost"}
 
 TABLE: list[tuple[Ended, Rules, Reason | None, dict[str, Any], str]] = [
@@ -36,19 +39,24 @@ TABLE: list[tuple[Ended, Rules, Reason | None, dict[str, Any], str]] = [
     (SKIPPED, ANY, None, {}, "release"),
     (SKIPPED, LAST, "limit", {}, "release"),
     (RAISED, ANY, None, {}, "retry"),
-    (RAISED, Rules(retry_on=(LookupError,)), None, {}, "retry"),
-    (RAISED, ONLY_OS, None, {}, "give up"),
+    (RAISED._replace(is_listed=True), ANY, None, {}, "retry"),
+    (UNLISTED, ANY, None, {}, "give up"),
     (RAISED, NO_RETRY, None, {}, "give up"),
     (RAISED, LAST, None, {}, "give up"),
-    (RAISED, LAST, None, NOT_HELD, "retry"),
+    (RAISED, LAST, None, NOT_HELD, "give up"),
     (RAISED, LAST, None, STOPPING, "release"),
     (RAISED, LAST, "loss", NOT_HELD, "release"),
     (RAISED, LAST, "cancel", {}, "cancelled"),
-    (RAISED, ONLY_OS, "limit", STOPPING, "retry"),
+    (UNLISTED, ANY, "limit", STOPPING, "retry"),
     (RAISED, NO_RETRY, "limit", STOPPING, "give up"),
     (EXITED, ANY, None, STOPPING, "retry"),
-    (EXITED, ONLY_OS, None, STOPPING, "give up"),
-    (HINDERED, ONLY_OS, None, {}, "retry"),
+    (EXITED._replace(is_listed=False), ANY, None, STOPPING, "give up"),
+    (HINDERED._replace(is_listed=False), ANY, None, {}, "retry"),
+    (HINDERED._replace(is_listed=True), NO_RERUN, None, {}, "retry"),
+    (HINDERED, NO_RERUN, None, {}, "give up"),
+    (HINDERED, NO_RETRY, "limit", {}, "give up"),
+    (UNKNOWN, NO_RERUN, None, {}, "retry"),
+    (UNKNOWN, LAST, None, {}, "give up"),
     (HINDERED, NO_RETRY, None, {}, "retry"),
     (HINDERED, LAST, None, {}, "give up"),
     (HINDERED, ANY, None, STOPPING, "release"),
@@ -84,9 +92,15 @@ def test_only_a_return_is_done_and_only_an_error_or_a_limit_is_a_failure() -> No
     [
         (KeyError(), "raised"),
         (LOST, "hindered"),
+        (NoLeader("down"), "hindered"),
+        (PutIncomplete([None, Timeout("late")]), "hindered"),
+        (REFUSED, "raised"),
+        (PutIncomplete([REFUSED, Definite("not sent")]), "raised"),
         (ExceptionGroup("", [KeyError()]), "raised"),
         (ExceptionGroup("", [KeyError(), ExceptionGroup("", [LOST])]), "hindered"),
     ],
 )
-def test_a_lost_lock_is_not_the_fault_of_its_function(error: Exception, how: str) -> None:
+def test_a_lost_lock_or_an_outage_is_not_the_fault_of_its_function(
+    error: Exception, how: str
+) -> None:
     assert ended_by(error).how == how

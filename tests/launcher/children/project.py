@@ -37,12 +37,18 @@ if hasattr(children, "parent"):  # Not on Windows.
 exec(pathlib.Path("at_import.py").read_text())
 import functions
 if os.environ.get("MORE_JOBS"):
-    functions.JOBS += __import__(os.environ["MORE_JOBS"]).JOBS
+    more = __import__(os.environ["MORE_JOBS"])
+    functions.JOBS += more.JOBS
 LIMIT, RETRY_ON = os.environ.get("LIMIT"), os.environ.get("RETRY_ON")
 """
 APP = f"""{START}
 import builtins, coterie
-app = coterie.App(os.environ["TUBE_PREFIX"] + "default")
+options = {{}}
+if os.environ.get("ON_GIVEN_UP"):
+    options["on_given_up"] = lambda job, arguments, error: more.given_up(arguments, type(error))
+if os.environ.get("MAX_FAILURES"):
+    options["max_failures"] = int(os.environ["MAX_FAILURES"])
+app = coterie.App(os.environ["TUBE_PREFIX"] + "default", **options)
 retry_on = RETRY_ON and getattr(builtins, RETRY_ON)
 for each in functions.JOBS:
     app.job(max_run_time=None if each is functions.healthy else LIMIT, retry_on=retry_on)(each)
@@ -54,6 +60,10 @@ from coterie.django.compat import signals, tasks
 for each in functions.JOBS:
     globals()[each.__name__] = tasks.task(each)
 signals.task_finished.connect(lambda task_result, **_: functions.note(task_result.status), weak=False)
+def on_finished(task_result, **_):
+    if os.environ.get("ON_GIVEN_UP") and task_result.errors:
+        more.given_up(task_result.kwargs, task_result.errors[-1].exception_class)
+signals.task_finished.connect(on_finished)
 """
 SETTINGS = """
 import os
@@ -138,7 +148,11 @@ class Project:
         """Start a worker in its own process group. The options are those of `coterie worker`."""
         words = ["-m", "coterie", "worker", "shop:app", *options]
         if self.kind == "django":
-            names = {"--burst": "--batch", "--max-jobs": "--max-tasks"}
+            names = {
+                "--burst": "--batch",
+                "--max-jobs": "--max-tasks",
+                "--max-jobs-per-child": "--max-tasks-per-child",
+            }
             words = ["manage.py", "coterie_worker", *(names.get(each, each) for each in options)]
         elif self.kind == "command":
             words = ["-m", "coterie", "jobs", "work", "default", "--kill-after=50s", *options]

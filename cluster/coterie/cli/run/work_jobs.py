@@ -67,7 +67,7 @@ The command's standard error is passed on through a pipe. After a failure, the c
 with the error, without the worker's own credentials. With --no-store-stderr, the command writes to the
 worker's standard error directly.
 
-On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue for --grace. Then, or
+On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue. After --grace, or
 on a second signal, they are stopped, and only then do other workers get their work. A command gets
 SIGTERM, and SIGKILL after --kill-after, or earlier if another worker could get its work. Under systemd,
 set KillMode=mixed; otherwise, commands get SIGTERM at once, and their work runs again. SIGHUP and SIGQUIT
@@ -112,11 +112,11 @@ working_options = stacked(
         type=Duration(1),
         help="Stop a command that takes longer; this counts as a failure.  [no limit]",
     ),
-    setting(
-        "--grace grace_ms",
-        Duration(),
-        "25s",
-        "How long commands may continue after SIGTERM or Ctrl-C.",
+    click.option(
+        "--grace",
+        "grace_ms",
+        type=Duration(),
+        help="How long commands may continue after SIGTERM or Ctrl-C.  [no limit; 25s for tasks, and in Kubernetes]",
     ),
     setting(
         "--kill-after kill_ms", Duration(), "3s", "Time between SIGTERM and SIGKILL for a command."
@@ -168,6 +168,11 @@ def command(tube: str, on_error: Literal["release", "fail"], **common: Any) -> N
     work("coterie jobs work", make_worker, **common)
 
 
+def grace_option(grace_ms: int | None) -> dict[str, float]:
+    """Return `--grace` as the arguments of `run`. A worker and a runner have different defaults."""
+    return {} if grace_ms is None else {"grace": grace_ms / 1_000}
+
+
 def work(
     name: str,
     make_worker: Callable[..., AsyncWorker | AsyncRunner],
@@ -175,7 +180,7 @@ def work(
     command: tuple[str, ...],
     concurrency: int,
     run_ms: int | None,
-    grace_ms: int,
+    grace_ms: int | None,
     kill_ms: int,
     no_store_stderr: bool,
     count: int | None,
@@ -240,14 +245,15 @@ def work(
 
             def on_signal() -> None:
                 # Completed work has to be reported within the grace time.
-                commands.linger_until_ms = now_ms() + min(SIGNAL_SPREAD_MS, grace_ms // 2)
+                most_ms = SIGNAL_SPREAD_MS if grace_ms is None else grace_ms // 2
+                commands.linger_until_ms = now_ms() + min(SIGNAL_SPREAD_MS, most_ms)
 
             for number in (signal.SIGHUP, signal.SIGQUIT):
                 if signal.getsignal(number) is signal.SIG_DFL:
                     signal.signal(number, lambda *_: signal.raise_signal(signal.SIGTERM))
             with on_signals(on_signal):
                 try:
-                    await worker.run(signals=True, grace=grace_ms / 1_000)
+                    await worker.run(signals=True, **grace_option(grace_ms))
                 finally:
                     # The close would hand their work over, but a command can outlast this process.
                     await wait_for_functions(worker)

@@ -13,9 +13,10 @@ from typing import Any
 
 import click
 
+from coterie.cli.run.work_jobs import grace_option
 from coterie.cli.support import exits
 from coterie.cli.support.modules import imported
-from coterie.cli.support.options import Duration, cluster_options, setting
+from coterie.cli.support.options import Duration, Size, cluster_options
 from coterie.errors import ClientClosed
 
 EPILOG = """
@@ -27,9 +28,9 @@ Examples:
   coterie worker shop.jobs:send_mail --tube mail --concurrency 4
 
 The module is imported from the current folder or the Python path, so coterie must be installed in the
-environment of your program. On SIGTERM or Ctrl-C, no new work is started, and running handlers can
-continue for --grace. Then they are interrupted. A child process is killed 3 s later. If a thread does
-not end, the process exits, and other workers get its work 10 s later.
+environment of your program. On SIGTERM or Ctrl-C, no new work is started, and the worker waits for its
+running jobs. After --grace or a second signal, they are interrupted. A child process is killed 3 s
+later. If a thread does not end, the process exits, and other workers get its work 10 s later.
 
 Exit codes: see coterie --help
 """
@@ -61,6 +62,16 @@ Exit codes: see coterie --help
 )
 @click.option("--max-jobs", type=click.IntRange(1), help="Exit after this number of attempts.")
 @click.option(
+    "--max-jobs-per-child",
+    type=click.IntRange(1),
+    help="Replace a child process after this number of attempts.",
+)
+@click.option(
+    "--max-memory-per-child",
+    type=Size(),
+    help="Replace a child process between two jobs once it has used more memory than this, such as 500MiB.",
+)
+@click.option(
     "--burst",
     is_flag=True,
     help="Exit when no job is ready or in progress. Fail if no node responds within the first 10 s.",
@@ -71,7 +82,12 @@ Exit codes: see coterie --help
     is_flag=True,
     help="For development: restart when a Python file below the current folder changes. Needs the package watchfiles.",
 )
-@setting("--grace grace_ms", Duration(0), "25s", "Time for running handlers after a signal.")
+@click.option(
+    "--grace",
+    "grace_ms",
+    type=Duration(0),
+    help="Time for running handlers after a signal.  [no limit; 25s for a runner, and in Kubernetes]",
+)
 @cluster_options
 def command(
     target: str,
@@ -80,10 +96,12 @@ def command(
     threads: bool,
     max_run_ms: int | None,
     max_jobs: int | None,
+    max_jobs_per_child: int | None,
+    max_memory_per_child: int | None,
     burst: bool,
     quiet: bool,
     reload: bool,
-    grace_ms: int,
+    grace_ms: int | None,
     endpoints: tuple[str, ...],
 ) -> None:
     """Run the functions of a coterie.App as jobs, until SIGTERM or Ctrl-C.
@@ -100,6 +118,7 @@ def command(
     from coterie.client.functions.app import App
     from coterie.client.workers.reloading import is_reloaded, reload_on_changes
     from coterie.launcher import children, worker_output
+    from coterie.launcher.children.limits import ChildLimits
 
     # Before the import, which can start programs, and change the working directory and the environment.
     is_child, folder, environ = children.is_child(), Path.cwd(), os.environ.copy()
@@ -115,8 +134,13 @@ def command(
         children.serve(found.worker())
         return
     service = _service_for(target, found, tubes, concurrency, max_run_ms)
+    limits = ChildLimits(max_jobs_per_child, max_memory_per_child)
     if isinstance(found, App) and not threads:
-        children.use_children(service, folder, environ)
+        children.use_children(service, folder, environ, limits)
+    elif limits != ChildLimits():
+        raise click.UsageError(
+            "--max-jobs-per-child and --max-memory-per-child need an app without --threads; use --max-jobs"
+        )
     _set_options(service, max_jobs, burst=burst, quiet=quiet)
     worker_output.log_in_background()
     with exits.on_error("coterie worker"):
@@ -180,7 +204,7 @@ def _as_usage_error() -> Iterator[None]:
         raise click.UsageError(str(error)) from None
 
 
-def _run(service: Any, grace_ms: int) -> None:
+def _run(service: Any, grace_ms: int | None) -> None:
     """Run a service of either client, and make sure that none of its functions continues afterwards."""
     import asyncio
 
@@ -188,7 +212,7 @@ def _run(service: Any, grace_ms: int) -> None:
     from coterie.client.workers.exiting import exit_soon
     from coterie.client.workers.service import close_if_functions_run
 
-    run = partial(service.run, signals=True, grace=grace_ms / 1_000)
+    run = partial(service.run, signals=True, **grace_option(grace_ms))
     is_async = inspect.iscoroutinefunction(run)
     # The exit code of Python after an exception.
     code = 1

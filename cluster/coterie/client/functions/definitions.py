@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -16,7 +16,9 @@ from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of, optional_ms
 from coterie.api.schema.fields import Priority, is_printable_name
 from coterie.client.functions.arguments import Arguments
-from coterie.client.workers.decisions import checked_error_classes
+from coterie.client.functions.hooks import OnGivenUp, check_on_given_up
+from coterie.client.functions.retries import OwnRetries
+from coterie.client.workers.decisions import ErrorClasses, checked_error_classes
 
 
 class JobOptions(msgspec.Struct, frozen=True):
@@ -76,13 +78,37 @@ class Timing(msgspec.Struct, frozen=True):
         }
 
 
+class FailureOptions(NamedTuple):
+    """The options of a function or an app that apply in the worker, after a failure. None is no choice."""
+
+    max_failures: int | None
+    retry_on: ErrorClasses | None
+    on_given_up: OnGivenUp | None
+
+    @classmethod
+    def checked(
+        cls, max_failures: int | None, retry_on: object, on_given_up: OnGivenUp | None
+    ) -> FailureOptions:
+        """Return the options, or raise `ValueError` or `TypeError`."""
+        _checked("max_failures", max_failures, MaxFailures | None)
+        if on_given_up is not None:
+            check_on_given_up(on_given_up)
+        return cls(max_failures, checked_error_classes("retry_on", retry_on), on_given_up)
+
+    def over(self, defaults: FailureOptions) -> FailureOptions:
+        """Return these options, with a default for each one that is None."""
+        pairs = zip(self, defaults, strict=True)
+        return FailureOptions._make(other if own is None else own for own, other in pairs)
+
+
 class Definition:
     """A function with its options. The arguments and the errors are those of `App.job`.
 
     Attributes:
         path: the module and the name of the function, for errors.
         limit_ms: the time limit of an attempt, or None.
-        retry_on: the classes of the exceptions after which its job is retried.
+        on_failure: its own options for failures, and those of its app.
+        retries: what these and its `options` say about retries.
         schedule: its schedule with the members of a `ScheduleSummary`, or None.
     """
 
@@ -94,7 +120,7 @@ class Definition:
         options: JobOptions,
         timing: Timing,
         max_run_time: Length | None,
-        retry_on: object,
+        on_failure: FailureOptions,
     ):
         if not callable(function):
             raise TypeError(
@@ -111,8 +137,12 @@ class Definition:
         self.arguments = Arguments(self.name, function)
         self.tube = checked_name("tube", tube)
         self.limit_ms = optional_ms(max_run_time, "max_run_time", least_ms=1)
-        self.retry_on = checked_error_classes("retry_on", retry_on)
         job = {"tube": tube, "name": self.name, "body": {}, **options.as_view()}
+        self.on_failure = on_failure
+        choices = job["retry"], on_failure.retry_on, on_failure.max_failures
+        self.retries = OwnRetries(
+            any(each is not None for each in choices), on_failure.max_failures
+        )
         self.schedule = timing.as_view()
         if self.schedule is not None:
             self.schedule["job"] = job

@@ -6,9 +6,9 @@ worker of another one; see `workers/unknown_jobs.py`.
 
 from __future__ import annotations
 
+import decimal
 import inspect
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
 from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any
@@ -17,15 +17,17 @@ from coterie.api.schema.durations import ms_of
 from coterie.client.aio import connection_of
 from coterie.client.functions.arguments import json_of
 from coterie.client.functions.definitions import Definition
-from coterie.client.functions.hooks import Hook, with_hook
+from coterie.client.functions.hooks import Hook, OnGivenUp, with_hook
+from coterie.client.functions.retries import rules_of
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.payloads import result_of
 from coterie.client.sync.client import Client, Job, Worker
 from coterie.client.sync.mixins import handle_for, inner_of
 from coterie.client.workers import unknown_jobs
 from coterie.client.workers.calls import Plan
-from coterie.client.workers.decisions import Ended, Rules
+from coterie.client.workers.decisions import Ended
 from coterie.client.workers.interruptions import await_function, call_function
 from coterie.client.workers.setup import Setup
 from coterie.client.workers.worker import AsyncWorker, setup_of
@@ -42,10 +44,17 @@ def table_worker(
 ) -> Worker:
     """Return a worker for a table of functions. The last two arguments are those of `Setup`.
 
-    Each job starts with empty context variables. With a copy, all jobs would share each object from the import of their
+    Each job starts with empty context variables, except that of `decimal`. With a copy, all jobs would share each object from the import of their
     module, such as the context of Flask with its one transaction, or the scope of Sentry with its one user.
     """
-    setup = Setup(plan_of, limited_threads, new_context=Context)
+    rounding = decimal.getcontext()
+
+    def new_context() -> Context:
+        # A job must round an amount of money as a direct call does.
+        (context := Context()).run(decimal.setcontext, rounding.copy())
+        return context
+
+    setup = Setup(plan_of, limited_threads, new_context)
     inner = AsyncWorker(connection_of(inner_of(client)), tuple(tubes), concurrency, setup)
     return handle_for(Worker, inner, client)
 
@@ -85,6 +94,7 @@ class _Functions:
 
     def __init__(self, client: Client, definitions: Mapping[str, Definition], hook: Hook | None):
         self._client, self._definitions, self._hook = client, definitions, hook
+        self._connection = connection_of(inner_of(client))
 
     def plan_of(self, job: AsyncJob) -> Plan:
         """Return how to call the function of a job."""
@@ -105,23 +115,44 @@ class _Functions:
                 return _awaited_result(job, lambda: result)
             return _result_for(job, result)
 
-        def on_give_up(error: BaseException) -> None:
-            text = "%s has failed, and is not retried, because its error is not in retry_on"
-            LOG.error(text, job, exc_info=error)
-
         handler = call_coroutine if inspect.iscoroutinefunction(found.function) else call_plain
         # Some errors name the handler.
         handler.__qualname__ = found.path
-        return Plan(handler, found.limit_ms, Rules(found.retry_on), on_give_up)
+        rules = partial(rules_of, self._connection, job, found.retries)
+        _, retry_on, on_given_up = found.on_failure
+        on_give_up = on_given_up and partial(self._on_give_up, found, on_given_up)
+        return Plan(handler, found.limit_ms, rules, retry_on, on_give_up)
 
     def _prepare(
         self, job: AsyncJob, current: Job | AsyncJob, found: Definition
     ) -> Callable[[], Any] | Ended:
-        """Set the result of `App.current_job`, and return the function with its arguments and the app's hook."""
+        """Return the function of a job, with its arguments and the app's hook."""
         try:
             function = partial(found.function, **found.arguments.decode(job.raw_body))
         except Exception as error:  # noqa: BLE001 - the classes of the arguments may raise anything
             return _unfit(error)
+        return self._with_job(job, current, function)
+
+    def _on_give_up(
+        self,
+        found: Definition,
+        on_given_up: OnGivenUp,
+        job: AsyncJob,
+        error: BaseException,
+        is_logged: bool,
+    ) -> object:
+        if not is_logged:
+            LOG.error("%s has failed, and is not retried", job, exc_info=error)
+        is_async = inspect.iscoroutinefunction(on_given_up)
+        current = job if is_async else handle_for(Job, job, self._client)
+        # From the body, because the function may have changed its arguments.
+        function = partial(on_given_up, current, found.arguments.decode(job.raw_body), error)
+        return self._with_job(job, current, function)()
+
+    def _with_job(
+        self, job: AsyncJob, current: Job | AsyncJob, function: Callable[[], Any]
+    ) -> Callable[[], Any]:
+        """Set the result of `App.current_job`, and return a function inside the app's hook."""
         CURRENT_JOB.set(current)
         if self._hook is None:
             return function
@@ -142,8 +173,15 @@ async def _awaited_result(job: AsyncJob, function: Callable[[], Awaitable[object
 
 
 def _result_for(job: AsyncJob, result: object) -> object:
-    """Convert a return value like an argument. The worker logs one that it cannot store."""
-    if job.is_kept and not isinstance(result, bytes):
-        with suppress(TypeError, ValueError):
-            return json_of(result)
-    return result
+    """Convert a return value like an argument."""
+    if result is None or not job.is_kept or hold_of(job).grant is None:
+        return None
+    try:
+        result_of(stored := result if isinstance(result, bytes) else json_of(result))
+    except (TypeError, ValueError, RecursionError) as error:
+        # The work is done, and must not be repeated. But its reader must not take None for the result.
+        error.add_note(
+            "The function has returned, but its job is kept, and cannot store this result."
+        )
+        return Ended("unrepeatable", error)
+    return stored

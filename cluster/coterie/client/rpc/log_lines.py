@@ -7,6 +7,7 @@ forge a line of the log. With an escape sequence, it could control the terminal 
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from contextlib import suppress
 
 from coterie.api.schema.fields import printable
@@ -25,3 +26,9 @@ def _escaped(argument: object) -> object:
         if not (text := str(argument)).isprintable():
             return printable(text)
     return argument
+
+
+def first_few(names: Sequence[str], count: int) -> str:
+    """Return the first names for a log, and the number of the others."""
+    rest = f" and {len(names) - count} more" if len(names) > count else ""
+    return ", ".join(names[:count]) + rest

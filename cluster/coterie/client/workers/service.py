@@ -15,12 +15,10 @@ from coterie.api.schema.durations import Length, ms_of
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.retry import is_refusal
 from coterie.client.workers.signals import is_repeated, on_signals, on_signals_then_exit
+from coterie.client.workers.stopping import GRACE, default_grace
 from coterie.client.workers.supervisor import Phase, Supervisor
 from coterie.client.workers.threads import Spawn
 from coterie.errors import CoterieError
-
-# Kubernetes kills a container 30 s after SIGTERM.
-GRACE = "25s"
 
 # The services that have not ended. Their `run` may have returned.
 _ACTIVE: dict[Supervisor, Service] = {}
@@ -58,9 +56,11 @@ class Service:
             >>> await election.run(lead)
         """
         grace_s = None if grace is None else ms_of(grace, "grace") / 1_000
-        self._is_stopped = True
+        was_stopped, self._is_stopped = self._is_stopped, True
         if self._last_supervisor is not None:
             self._last_supervisor.drain(grace_s)
+            if not was_stopped and self._last_supervisor.phase is Phase.DRAINING:
+                self._on_first_stop()
 
     @property
     def _supervisor(self) -> Supervisor:
@@ -72,7 +72,10 @@ class Service:
         return self._supervisor.phase is Phase.RUNNING
 
     async def _run(
-        self, intake: Callable[[], Coroutine[Any, Any, None]], signals: bool | None, grace: Length
+        self,
+        intake: Callable[[], Coroutine[Any, Any, None]],
+        signals: bool | None,
+        grace: Length | None,
     ) -> None:
         """Start the service, and wait for it."""
         loop = asyncio.get_running_loop()
@@ -82,7 +85,7 @@ class Service:
                 await stack.enter_async_context(on_signals_then_exit(on_signal))
             elif signals:
                 stack.enter_context(on_signals(on_signal))
-            supervisor = self._new_supervisor(grace)
+            supervisor = self._new_supervisor(GRACE if grace is None else grace)
             supervisor.start_intake(intake())
             if self._is_stopped:
                 supervisor.drain()
@@ -104,6 +107,9 @@ class Service:
         self._last_supervisor, _ACTIVE[supervisor] = supervisor, self
         supervisor.on_end = partial(_ACTIVE.pop, supervisor)
         return supervisor
+
+    def _on_first_stop(self) -> None:
+        """Note that `run` now waits for the work in progress."""
 
     def _log_unfinished(self) -> None:
         """Log the work that `run` has stopped waiting for."""
@@ -182,10 +188,11 @@ async def wait_for_functions(service: Service) -> None:
 # Also for the sync client.
 
 
-def stop_on_signal(service: Service, grace: Length) -> None:
-    """Stop with this grace time; after a second signal, without one."""
+def stop_on_signal(service: Service, grace: Length | None) -> None:
+    """Stop with this grace time, or with the default for jobs. After a second signal, interrupt at once."""
     running = len(service._last_supervisor.attempts) if service._last_supervisor else 0
     LOG.info("%s: stopping after a signal, %d in progress", service._name, running)
+    grace = default_grace() if grace is None else grace
     service.stop(grace=0 if is_repeated() else grace)
 
 

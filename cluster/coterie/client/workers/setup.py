@@ -38,6 +38,12 @@ class Delegate(Protocol):
     async def run(self, job: AsyncJob) -> object:
         """Handle a job, and return how its function has ended."""
 
+    async def give_up(self, job: AsyncJob, error: BaseException) -> None:
+        """Call `on_give_up` for a job that has failed with this error."""
+
+    def forget(self, job: AsyncJob) -> None:
+        """Note that `give_up` will not be called for this attempt, unless it has been."""
+
 
 @dataclass
 class Setup:

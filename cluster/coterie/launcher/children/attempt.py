@@ -18,19 +18,20 @@ from coterie.client.leases.holds import Interruption
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import current_call
-from coterie.client.rpc.payloads import FunctionFailed, payload_in
+from coterie.client.rpc.payloads import payload_in
 from coterie.client.rpc.responses import JobMoved
-from coterie.client.workers import attempts
 from coterie.client.workers.decisions import Ended
+from coterie.client.workers.giving_up import log_broken
 from coterie.client.workers.setup import Running
 from coterie.errors import LockLost
 from coterie.launcher.children import process
+from coterie.launcher.children.failures import ChildFailed, Failure
 from coterie.launcher.children.messages import (
     NEVER,
     AboutJob,
     Answer,
+    Conclusion,
     End,
-    GetStatus,
     Outcome,
     Question,
     Raised,
@@ -48,10 +49,14 @@ CLOSE_WAIT_S = 1.0
 
 
 class ChildAttempt:
-    """One attempt at a job, in a child that is ready."""
+    """One attempt at a job, in a child that is ready.
+
+    Attributes:
+        outcome: the last one that the child has sent.
+    """
 
     _has_started = False
-    _outcome: Outcome | None = None
+    outcome: Outcome | None = None
     _deferred_end: End | None = None
     # Set if the loss of a lock has interrupted the function. The worker still has the job, and sees an ordinary failure.
     _lock_loss: Interruption | None = None
@@ -71,16 +76,15 @@ class ChildAttempt:
         try:
             # First, so that the guard knows the lease even if this process freezes now.
             child.guard.update_deadlines()
-            reservation, body = reservation_of(self._job)
-            child.send(Work(reservation=reservation, body=body, status=self._status()))
+            child.send(self._work())
             await self._until(lambda: self._has_finished or child.ending is not None)
             # An interruption may have ended the function while its request was on the way.
             await self._until(lambda: not self._answers)
             if self._has_started and not self._has_finished and child.was_stopped_by_guard:
                 self._note_kill()
-            elif self._outcome is not None and self._outcome.is_provisional:
+            elif self.outcome is not None and self.outcome.is_provisional:
                 LOG.error("%s has ended, but then its process %s", self._job, child.ending)
-            outcome = self._outcome
+            outcome = self.outcome
             is_complete = outcome and outcome.how == "returned" and not self._deferred_end
             if not child.is_usable and (child.grantees or not is_complete):
                 await self._until(lambda: child.ending is not None)
@@ -96,35 +100,39 @@ class ChildAttempt:
         finally:
             child.guest = None
 
+    def _work(self) -> Work:
+        return Work(*reservation_of(self._job), self._status())
+
     def _ended(self) -> Ended:
-        child, outcome = self._child, self._outcome
+        child, outcome = self._child, self.outcome
         if not self._has_started:
             return Ended("skipped")
         if outcome is not None and outcome.how != "incomplete":
-            error = outcome.failure and FunctionFailed(
-                *outcome.failure, is_logged=not outcome.waits_ms
-            )
-            return Ended(outcome.how, error, payload_in(outcome.result), outcome.waits_ms)
+            error = outcome.failure and ChildFailed(outcome.failure, is_logged=not outcome.waits_ms)
+            facts = outcome.waits_ms, outcome.is_listed, outcome.waits_for_stop
+            return Ended(outcome.how, error, payload_in(outcome.result), *facts)
         if self._lock_loss is not None:
             # A function that blocks the renewals loses its lock each time. Without a failure, it would run forever.
             why = self._lock_loss.why
             traceback = f"{LockLost.__module__}.LockLost: {why}\n"
-            return Ended("hindered", FunctionFailed("LockLost", why, traceback))
+            return Ended("hindered", _failed(LockLost(why, kind="lock", name=""), traceback))
         if outcome is not None:
             return Ended("incomplete")
         if not child.was_stopped_by_guard:
             text = f"the job's process {child.guard.pid} {child.ending}"
-            return Ended("hindered", FunctionFailed("ChildProcessError", text))
+            return Ended(
+                "hindered", _failed(ChildProcessError(text), f"ChildProcessError: {text}\n")
+            )
         self._note_signal()
         if (interruption := self._hold.interruption) is None or interruption.reason != "limit":
             return Ended("incomplete")
         # The main thread comes last.
         where = f"{child.stacks}TimeoutError: {interruption.why}\n"[-TRACEBACK_LENGTH_MAX:]
-        return Ended("raised", FunctionFailed("TimeoutError", interruption.why, where))
+        return Ended("raised", _failed(TimeoutError(interruption.why), where))
 
     @property
     def _has_finished(self) -> bool:
-        return self._outcome is not None and not self._outcome.is_provisional
+        return self.outcome is not None and not self.outcome.is_provisional
 
     @property
     def _interruption(self) -> Interruption | None:
@@ -206,7 +214,7 @@ class ChildAttempt:
         if isinstance(message, Started):
             self._has_started = True
         elif isinstance(message, Outcome):
-            self._outcome = message
+            self.outcome, self._child.peak_bytes = message, message.peak_bytes
             self._changed.set()
             if message.is_last:
                 self._child.stop()
@@ -234,7 +242,7 @@ class ChildAttempt:
         self._child.send(answer)
 
     async def _answer(self, question: Question) -> Any:
-        job, worker = self._job, self._worker
+        job = self._job
         match question:
             case Touch():
                 return await job.touch()
@@ -244,8 +252,6 @@ class ChildAttempt:
                 # Another worker would get the job, or the next one of its group, beside the subprocesses of this one.
                 self._deferred_end = question
                 return JobMoved(job=job.id, tube=job.tube, state="reserved", ready_in_ms=0)
-            case GetStatus(waits_for_stop=True) if self._hold.interruption is None:
-                await worker.supervisor.until(worker.is_stopping, attempts.STOP_WAIT_S)
         return self._status()
 
     def _status(self) -> Status:
@@ -255,5 +261,39 @@ class ChildAttempt:
             why_lost=None if hold.state in {"held", "grace"} else hold.loss().detail,
             is_exclusive=hold.is_exclusive,
             interruption=self._interruption,
-            is_stopping=self._worker.is_stopping(),
         )
+
+
+class ChildConclusion(ChildAttempt):
+    """The conclusion of a failed attempt, in a child that is ready. Only a cancellation or a lost lock interrupts it."""
+
+    def __init__(
+        self, worker: Running, child: process.ChildProcess, job: AsyncJob, conclusion: Conclusion
+    ):
+        super().__init__(worker, child, job)
+        self._conclusion = conclusion
+
+    def deadlines(self) -> Deadlines:
+        """Return none. After an outage, the job's lease is lost, although the cluster has confirmed the reservation."""
+        return NEVER, NEVER
+
+    def _work(self) -> Work:
+        return Work(*reservation_of(self._job), self._status(), self._conclusion)
+
+    @property
+    def _interruption(self) -> Interruption | None:
+        is_stopped = not self._child.is_usable
+        return self._lock_loss or (
+            Interruption("limit", "its time is over") if is_stopped else None
+        )
+
+    def _ended(self) -> Ended:
+        child = self._child
+        if self._conclusion.is_given_up and self.outcome is None and not child.was_stopped_by_guard:
+            log_broken(self._job, ChildProcessError(f"its process {child.ending}"))
+        return Ended("returned")
+
+
+def _failed(error: Exception, traceback: str) -> ChildFailed:
+    """Return the error of a child that could not send one."""
+    return ChildFailed(Failure.of(error)._replace(traceback=traceback))

@@ -1,4 +1,4 @@
-"""One call of a handler, in the main thread of a child."""
+"""One call of a handler or of `on_give_up`, in the main thread of a child."""
 
 from __future__ import annotations
 
@@ -7,34 +7,43 @@ import os
 import resource
 from collections.abc import Awaitable, Callable
 from contextvars import Context
-from typing import cast
+from functools import partial
+from typing import TypeAlias
 
-import msgspec
-
-from coterie.client.leases.holds import State
+from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
-from coterie.client.rpc.payloads import failure_of, result_of, traceback_of
+from coterie.client.rpc.payloads import result_of
 from coterie.client.workers.calls import HandlerCall, Plan, error_context_of
-from coterie.client.workers.decisions import Decision, decide
+from coterie.client.workers.giving_up import log_broken
+from coterie.client.workers.interruptions import call_function
 from coterie.errors import LockLost
-from coterie.launcher.children.job import ChildHold, ChildJob
-from coterie.launcher.children.messages import Failure, GetStatus, Outcome, Status
+from coterie.launcher.children.failures import Failure
+from coterie.launcher.children.job import ChildJob
+from coterie.launcher.children.messages import Outcome
+
+Wait: TypeAlias = Callable[[Awaitable[object], Context], object]
+"""Runs a coroutine to its end."""
 
 
 class ChildCall(HandlerCall):
-    """A call with empty context variables. It logs its error here, where Sentry has the frames and the context.
+    """A call of a handler. Its error is logged in this process, where Sentry has the frames and the context.
 
     Args:
         send: sends a message to the parent.
+
+    Attributes:
+        unlogged: the error of a failed attempt, until `log_error`.
     """
 
-    def __init__(self, plan: Plan, job: ChildJob, send: Callable[[bytes], None]):
-        super().__init__(plan.handler, job, Context())
-        self._plan, self._job, self._send = plan, job, send
+    unlogged: BaseException | None = None
+
+    def __init__(self, plan: Plan, job: ChildJob, context: Context, send: Callable[[bytes], None]):
+        super().__init__(plan.handler, job, context)
+        self.plan, self._job, self._send = plan, job, send
         self._pid, self._subprocess_usage = os.getpid(), _subprocess_usage()
 
-    def run(self, wait: Callable[[Awaitable[object], Context], object]) -> Outcome:
-        """Call the handler, and return the message for the parent. `wait` runs a coroutine."""
+    def run(self, wait: Wait) -> Outcome:
+        """Call the handler, and return the message for the parent."""
         result, error = None, None
         try:
             result = self._context.run(self._handler, self._job)
@@ -46,7 +55,19 @@ class ChildCall(HandlerCall):
         self._end(result, error)
         if self.ended.error is None:
             return Outcome(self.ended.how, self._stored(self.ended.result))
-        return error_context_of(self.hold).run(self._after_error, self.ended.error)
+        return self._after_error(self.ended.error)
+
+    @property
+    def had_subprocess(self) -> bool:
+        """Whether a subprocess has ended since the start of the call."""
+        return _subprocess_usage() != self._subprocess_usage
+
+    def log_error(self) -> None:
+        """Log the error of a failed attempt, once."""
+        if (error := self.unlogged) is not None:
+            self.unlogged, job = None, self._job
+            text = "%s has raised an error at attempt %d"
+            error_context_of(self.hold).run(LOG.error, text, job, job.attempt, exc_info=error)
 
     def save_result(self, result: object) -> None:
         """Also inform the parent, because this process may be killed before the handler ends."""
@@ -65,58 +86,46 @@ class ChildCall(HandlerCall):
         os._exit(1)
 
     def _stored(self, result: object) -> object:
-        try:
-            return result_of(result) if self._job.is_kept else None
-        except (TypeError, ValueError, RecursionError) as error:
-            # The work is done, and must not be repeated.
-            LOG.error("%s is done, but its result cannot be stored: %s", self._job, error)
-            return None
+        return result_of(result) if self._job.is_kept else None
 
     def _after_error(self, raised: BaseException) -> Outcome:
-        """Log an error, or pass it to `on_give_up`.
+        """Return the message for an error.
 
         This needs no other thread, which could wait for a lock that an interruption has left taken.
         """
-        job, ended = self._job, self.ended
+        ended = self.ended_under(self.plan.retry_on)
         if ended.waits_ms:
-            return Outcome(ended.how, failure=_failure_of(raised), waits_ms=ended.waits_ms)
-        decision = self._decision()
-        if decision == "give up" and self._plan.on_give_up is not None:
-            outcome = Outcome("unrepeatable", failure=_failure_of(self.final_error))
-            self._send(msgspec.structs.replace(outcome, is_provisional=True).encoded())
-            self._plan.on_give_up(self.final_error)
-            return outcome
-        if decision in {"release", "cancelled"} and self.reason is not None:
+            failure = Failure.of(raised, with_copy=False)
+            return Outcome(ended.how, failure=failure, waits_ms=ended.waits_ms)
+        if self.reason not in {None, "limit"} and ended.how != "unrepeatable":
             # The clean-up may raise its own error, such as a rollback during an outage. That is not the job's fault.
             if isinstance(raised, Exception) and not isinstance(raised, LockLost):
-                LOG.warning("%s was interrupted, so its error is not counted", job, exc_info=raised)
+                text = "%s was interrupted, so its error is not counted"
+                error_context_of(self.hold).run(LOG.warning, text, self._job, exc_info=raised)
             return Outcome("incomplete")
-        error = self.failure
-        LOG.error("%s has raised an error at attempt %d", job, job.attempt, exc_info=error)
-        return Outcome(ended.how, failure=_failure_of(error))
-
-    def _decision(self) -> Decision:
-        """Return the decision, as far as it concerns this process. The parent decides again, with later facts."""
-        ended, rules = self.ended, self._plan.rules
-        decision = decide(ended, rules, self.reason)
-        if decision != "give up" or ended.how == "unrepeatable":
-            return decision
-        # The signal of a stop can kill a subprocess before it reaches the parent. The wait for that signal
-        # keeps this process busy, so a function without a subprocess does not wait.
-        question = GetStatus(waits_for_stop=_subprocess_usage() != self._subprocess_usage)
-        try:
-            status = msgspec.convert(cast("ChildHold", self.hold).ask(question), Status)
-        except LockLost:
-            return "retry"
-        reason = status.interruption.reason if status.interruption else None
-        state: State = "held" if status.why_lost is None else "lost"
-        return decide(ended, rules, reason, is_stopping=status.is_stopping, state=state)
+        self.unlogged = error = self.final_error
+        failure = Failure.of(error, with_copy=self.plan.on_give_up is not None)
+        return Outcome(ended.how, failure=failure, is_listed=ended.is_listed)
 
 
-def _failure_of(error: BaseException | None) -> Failure:
-    stored = failure_of(error)
-    assert stored is not None
-    return Failure(stored["type"], stored["message"], traceback_of(error))
+def call_on_give_up(
+    plan: Plan,
+    job: ChildJob,
+    error: BaseException,
+    context: Context,
+    wait: Wait,
+    *,
+    is_logged: bool,
+) -> None:
+    """Call `on_give_up`, and log its error. An interruption ends it like a function."""
+    assert plan.on_give_up is not None
+    function = partial(plan.on_give_up, job, error, is_logged)
+    try:
+        result = context.run(call_function, hold_of(job), function)
+        if inspect.isawaitable(result):
+            wait(result, context)
+    except BaseException as raised:  # noqa: BLE001 - the job is given up anyway
+        context.run(log_broken, job, raised)
 
 
 def _subprocess_usage() -> object:

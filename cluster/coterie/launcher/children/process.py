@@ -69,6 +69,8 @@ class ChildProcess:
     Attributes:
         version: its version of Coterie; None until it is ready.
         guest: its current job.
+        jobs: the number of its attempts.
+        peak_bytes: the most memory that it has used, as of the end of its last job.
         ending: how it has ended, when none of its processes is left.
         was_stopped_by_guard: the guard has signalled or killed it.
         stacks: the stacks of its threads just before it was killed.
@@ -82,6 +84,8 @@ class ChildProcess:
 
     version: str | None = None
     guest: Guest | None = None
+    jobs = 0
+    peak_bytes = 0
     ending: str | None = None
     was_stopped_by_guard = False
     stacks = ""
@@ -134,8 +138,8 @@ class ChildProcess:
         words: Sequence[str],
         environ: Mapping[str, str],
         on_ready: Callable[[ChildProcess], None],
-    ) -> str:
-        """Run the process, and return how it has ended, when all processes that it has started have ended too."""
+    ) -> None:
+        """Run the process, and return when it has ended, and all processes that it has started have ended too."""
         reader, writer = await asyncio.open_unix_connection(
             sock=self._socket, limit=MESSAGE_BYTES_MAX
         )
@@ -164,7 +168,6 @@ class ChildProcess:
         self.ending = ending
         if self.guest is not None:
             self.guest.on_end()
-        return ending
 
     async def _free(self, secret: str, fifo: str | None) -> None:
         """End a session or a ticket of the dead child. Otherwise, its grants would last until their TTL."""

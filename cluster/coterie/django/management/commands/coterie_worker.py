@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from argparse import ArgumentParser
+from argparse import ArgumentParser, ArgumentTypeError
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -15,12 +15,14 @@ from coterie.client.sync.client import Worker
 from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.exiting import exit_soon
 from coterie.client.workers.reloading import is_reloaded, reload_on_changes
-from coterie.client.workers.service import GRACE, has_functions
+from coterie.client.workers.service import has_functions
 from coterie.client.workers.worker import setup_of
+from coterie.config.values import parse_bytes
 from coterie.django.backend import CoterieBackend
 from coterie.django.declarations import BackendDeclarations
 from coterie.django.management.base import BackendCommand
 from coterie.launcher import children, worker_output
+from coterie.launcher.children.limits import ChildLimits
 
 
 class Command(BackendCommand):
@@ -46,10 +48,19 @@ class Command(BackendCommand):
         )
         add(
             "--grace",
-            default=GRACE,
-            help="time for running tasks after a signal (default: %(default)s)",
+            help="time for running tasks after a signal (default: no limit; 25s in Kubernetes)",
         )
         add("--max-tasks", type=int, help="exit after this number of attempts")
+        add(
+            "--max-tasks-per-child",
+            type=_positive,
+            help="replace a child process after this number of attempts",
+        )
+        add(
+            "--max-memory-per-child",
+            type=_size,
+            help="replace a child process between two tasks once it has used more memory than this, such as 500MiB",
+        )
         add(
             "--batch",
             action="store_true",
@@ -92,8 +103,11 @@ class Command(BackendCommand):
         setup.logs_each_job = not options["quiet"]
         if self._called_from_command_line:
             worker_output.log_in_background()
+        limits = ChildLimits(options["max_tasks_per_child"], options["max_memory_per_child"])
         if not options["threads"]:
-            self._use_children(worker)
+            self._use_children(worker, limits)
+        elif limits != ChildLimits():
+            raise CommandError("with --threads, there is no child to replace; use --max-tasks")
         # If the worker starts during an outage, it repeats this step. So the steps below find a cluster that responds.
         setup.preparations.append(
             BackendDeclarations(backend.config, backend.client).create_missing
@@ -118,9 +132,22 @@ class Command(BackendCommand):
                 backend.client.close()
                 exit_soon(code)
 
-    def _use_children(self, worker: Worker) -> None:
+    def _use_children(self, worker: Worker, limits: ChildLimits) -> None:
         if self._called_from_command_line:
-            children.use_children(worker, Path.cwd(), os.environ)
+            children.use_children(worker, Path.cwd(), os.environ, limits)
         else:
             # A child would repeat the command line of the calling program, such as a test runner.
             children.log_threads("the worker was started with call_command")
+
+
+def _positive(text: str) -> int:
+    if not text.isdecimal() or not int(text):
+        raise ArgumentTypeError(f'invalid number: "{text}"; use 1 or more')
+    return int(text)
+
+
+def _size(text: str) -> int:
+    try:
+        return parse_bytes(text)
+    except ValueError as error:
+        raise ArgumentTypeError(f'"{text}" {error}') from None
