@@ -24,18 +24,10 @@ def call_task(hold: Hold, function: Callable[[], Any], on_return: Callable[[obje
 
     If the hold is interrupted, an async task is cancelled. In a child process, any other task gets
     `SystemExit`, so that it rolls back its transaction. In a thread, it continues.
-
-    Raises:
-        LockLost: the task was interrupted.
     """
-    try:
-        if iscoroutinefunction(function):
-            return asyncio.run(_call_async(hold, function, on_return))
-        return on_return(call_function(hold, function))
-    except BaseException as error:
-        if hold.interruption is None or isinstance(error, Exception):
-            raise
-        raise hold.loss() from error
+    if iscoroutinefunction(function):
+        return asyncio.run(_call_async(hold, function, on_return))
+    return on_return(call_function(hold, function))
 
 
 async def _call_async(

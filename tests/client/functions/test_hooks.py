@@ -89,7 +89,7 @@ def test_it_cannot_suppress_an_error(kind: Any) -> None:
     app = App("shop")
     app.around(lambda _: suppress(KeyError))
     job = run(app, kind(fail))
-    assert (job.state, job.last_error.type) == ("retrying", "KeyError")
+    assert (job.state, job.last_error.type) == ("failed", "KeyError")
     assert 'raise KeyError("bolts")' in job.traceback
 
 
@@ -105,7 +105,7 @@ def test_its_own_error_fails_the_attempt(kind: Any, when: str) -> None:
         raise OSError(when)
 
     job = run(app, kind(lambda: calls.append(1)))
-    assert (job.state, job.last_error.message, len(calls)) == ("retrying", when, when == "after")
+    assert (job.state, job.last_error.message, len(calls)) == ("failed", when, when == "after")
 
 
 @each_kind

@@ -105,3 +105,17 @@ def returns_too_much(is_json=True):
 def leaks(mebibytes):
     note("started")
     BALLAST.append(b"x" * (mebibytes << 20))
+
+
+@job
+def postpones(context):
+    if context.job.attempt == 1:
+        context.job.release(delay="1h")
+    return context.job.id
+
+
+@job
+async def postpones_async(context):
+    if context.job.attempt == 1:
+        await context.job.release(delay="1h")
+    return context.job.id

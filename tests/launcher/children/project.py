@@ -58,7 +58,7 @@ if os.environ.get("AROUND"):
 TASKS = f"""{START}
 from coterie.django.compat import signals, tasks
 for each in functions.JOBS:
-    globals()[each.__name__] = tasks.task(each)
+    globals()[each.__name__] = tasks.task(each, takes_context=each.__code__.co_varnames[:1] == ("context",))
 signals.task_finished.connect(lambda task_result, **_: functions.note(task_result.status), weak=False)
 def on_finished(task_result, **_):
     if os.environ.get("ON_GIVEN_UP") and task_result.errors:

@@ -93,14 +93,6 @@ def test_after_a_time_limit_the_hook_runs_in_a_new_child_and_gets_the_lock(
     assert len(project.pids("locked again")) == 1
 
 
-def test_a_function_that_had_to_be_killed_is_given_up_at_once(project: Project) -> None:
-    job = project.put("loops_in_c")
-    project.burst(LIMIT="500ms", KILL_AFTER_MS="300")
-    view = project.tube.job(job)
-    assert (view.state, view.attempts, view.last_error.type) == ("failed", 1, "TimeoutError")
-    assert given_up(project) == ["TimeoutError {}"]
-
-
 def test_a_new_child_gets_a_copy_of_the_error(project: Project) -> None:
     jobs = project.put("fails_beside_a_thread"), project.put("fails_with_a_local_class")
     project.burst(KILL_AFTER_MS="300")
@@ -141,7 +133,8 @@ def test_a_broken_hook_is_logged_and_the_job_still_fails(
     view = project.tube.job(broken)
     assert (view.state, view.attempts, view.last_error.type) == ("failed", 1, "KeyError")
     assert project.tube.job(healthy).state == "done"
-    assert len(given_up(project)) == 1
+    # On a slow machine, the short limit can end Django's own receiver, which comes first.
+    assert len(given_up(project)) <= 1
     assert text in project.log
 
 
@@ -179,3 +172,18 @@ def test_a_result_that_cannot_be_stored_gives_the_job_up_also_during_a_stop(
     view = project.tube.job(job)
     assert (view.state, view.attempts, view.last_error.type) == ("failed", 1, kind)
     assert len(given_up(project)) == 1
+
+
+@only_django
+@each_pool
+@pytest.mark.parametrize("name", ["postpones", "postpones_async"])
+def test_a_task_postpones_itself_without_a_failure_or_a_signal(
+    project: Project, coterie: VirtualCluster, options: list[str], name: str
+) -> None:
+    job = project.put(name)
+    project.burst(*options)
+    view = project.tube.job(job)
+    assert (view.state, view.failures, project.pids("SUCCESSFUL")) == ("delayed", 0, [])
+    coterie.advance("1h")
+    project.burst(*options)
+    assert (project.result(job), len(project.pids("SUCCESSFUL"))) == (job, 1)

@@ -26,23 +26,21 @@ def test_a_call_that_blocks_is_interrupted_at_its_line(project: Project) -> None
     project.burst(LIMIT="2s")
     view = project.tube.job(job)
     assert (view.failures, view.last_error.type) == (1, "TimeoutError")
-    assert view.state == {"app": "retrying", "django": "failed"}[project.kind]
+    assert view.state == "failed"
     assert "silent.recv(1)" in view.traceback
     assert project.tube.job(last).state == "done"
     assert project.pids("rolled back", 1) != project.pids("healthy"), "the child was reused"
 
 
-def test_a_loop_in_c_is_killed_after_its_limit(project: Project, coterie: VirtualCluster) -> None:
-    job = project.put("loops_in_c", max_failures=1 if project.kind == "app" else 25)
+def test_a_loop_in_c_is_killed_after_its_limit(project: Project) -> None:
+    job = project.put("loops_in_c")
     project.at_import("children.process.DUMP_AFTER_MS = 0")
     project.start(LIMIT="2s", KILL_AFTER_MS="2000")
     view = project.until_free(job)
     assert (view.last_error.type, " in loops_in_c" in view.traceback) == ("TimeoutError", True)
     assert project.are_dead(project.pids("started"))
     until(lambda: "so its process was killed" in project.log)
-    # Django's task has no retry. The next child only sends the signal.
-    coterie.advance("2s")
-    until(lambda: project.tube.job(job).state == "failed")
+    assert (view.state, view.attempts) == ("failed", 1)
     assert len(project.pids("started")) == 1
     assert len(project.pids("FAILED")) == (project.kind == "django")
 

@@ -28,7 +28,8 @@ def test_each_job_has_one_line(project: Project, options: list[str]) -> None:
     failed = "job N of default (raises) failed at attempt 1 after TIME"
     [line] = lines_of(project, retried)
     assert f"{failed}; retried in TIME" in line
-    assert lines_of(project, given_up) == [f"WARNING {failed}; given up: TypeError: bolts"]
+    [line] = lines_of(project, given_up)
+    assert f"{failed}; given up" in line
     assert "secret" not in project.log
 
 

@@ -9,7 +9,8 @@ import pytest
 
 from coterie.testing import ProcessCluster
 from tests.host.systems import needs_linux
-from tests.launcher.children.project import KINDS, Project
+from tests.launcher.children import outcome_functions
+from tests.launcher.children.project import KINDS, Project, each_pool
 
 pytestmark = [needs_linux, pytest.mark.long]
 
@@ -82,3 +83,25 @@ def test_a_stop_interrupts_a_function_that_waits_for_its_own_release(
     project.check_exit(worker)
     assert "so they may run again: 1\n" in project.log
     assert "was killed" not in project.log
+
+
+@pytest.mark.parametrize("project", ["app"], indirect=True)
+@each_pool
+def test_a_job_that_fails_in_an_outage_is_given_up_once_after_it(
+    project: Project, coterie_fresh_cluster: ProcessCluster, options: list[str]
+) -> None:
+    """The worker needs the cluster to find the rules, and its lease ends meanwhile."""
+    cluster = coterie_fresh_cluster
+    project.load(outcome_functions)
+    job = project.put("waits_for", {"name": "gate", "error": "bolts"}, ttr="20s")
+    project.put("swallows_async", ttr="20s")
+    project.start("--concurrency", "2", *options, ON_GIVEN_UP="notes")
+    project.pids("started", 2)
+    for node in cluster.nodes:
+        cluster.kill(node)
+    project.open_gate()
+    project.pids("swallowed", 1)
+    cluster.restart(*cluster.nodes)
+    view = project.tube.job(job, wait="1m")
+    assert (view.state, view.attempts, view.last_error.type) == ("failed", 1, "KeyError")
+    assert sum(name.startswith("given up") for name, _ in project.events()) == 1
