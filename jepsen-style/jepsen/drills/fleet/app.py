@@ -5,7 +5,7 @@ from __future__ import annotations
 import coterie
 from jepsen.drills.fleet import jobs
 
-app = coterie.App("app")
+app = coterie.App("app", max_failures=25)
 
 
 @app.job(max_run_time=jobs.TIME_LIMIT_S)

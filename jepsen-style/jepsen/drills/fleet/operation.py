@@ -48,6 +48,9 @@ _DRAIN_S_MAX: Final = 900
 _IDLE_S_MAX: Final = 300
 """A steady worker or a schedule that completes nothing for this long is stuck. No fault lasts half as long."""
 
+_OPTIONS: Final = "--concurrency", 4, "--grace", "25s"
+"""For the workers in Python. With a grace time, a deployment also interrupts jobs."""
+
 
 class Fleet:
     """The programs, and their ledger.
@@ -113,11 +116,11 @@ class Fleet:
         )
         node = "node", await asyncio.to_thread(node_programs.client) / "dist/test/fleet.js"
         for machine in "steady", "deployed":
-            self._run("django", machine, [*python, "django", "coterie_worker", "--concurrency", 4])
+            self._run("django", machine, [*python, "django", "coterie_worker", *_OPTIONS])
             self._run(
                 "app",
                 machine,
-                [*python, "coterie", "worker", "jepsen.drills.fleet.app:app", "--concurrency", 4],
+                [*python, "coterie", "worker", "jepsen.drills.fleet.app:app", *_OPTIONS],
             )
         self._run("go", "steady", [go, "go"])
         self._run("go", "deployed", [go, "go", "go-risky"])
