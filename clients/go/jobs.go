@@ -357,7 +357,7 @@ func (w *worker) report(ctx context.Context, r api.Reservation, outcome error) e
 		return requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Error: described, Traceback: stack})
 	}
 	// The cluster keeps the end of a traceback, but a Go stack starts with the cause.
-	_, err := w.end(ctx, failed(""), failed(fmt.Sprintf("%.4000s", f.stack)), f.stack != "")
+	_, err := w.end(ctx, failed(""), failed(fmt.Sprintf("%.4000s", w.client.masked(f.stack))), f.stack != "")
 	return err
 }
 

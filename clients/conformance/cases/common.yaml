@@ -57,6 +57,8 @@ variants:
         work-is-replaced: [{cluster: POST /v1/tubes/$name/purge}, {do: put, tube: $name, body: second}]
         rival-gets-nothing: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: $wait}, expect: {jobs: []}}]
         rival-takes-over: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: 30s}, expect: {jobs: [{failures: $failures}]}}]
+        error-is-stored:
+          - {poll: GET /v1/jobs/$held.job, expect: {last_error: {message: $message}, traceback: {not: {contains: $secret}}}}
     runner: &runner
       sequences:
         function-runs:
@@ -76,6 +78,7 @@ variants:
           - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: $wait}, expect: {tasks: []}}
           - {use: rival-leaves}
         rival-takes-over: [{use: rival-gets-task}, {cluster: GET /v1/pools/$name/tasks/first, expect: {failures: $failures}}]
+        error-is-stored: [{poll: GET /v1/pools/$name/tasks/first, expect: {last_error: {message: $message}}}]
     election:
       sequences:
         function-runs: [{use: client-leads}, {set: {service: $election, held: $leader}}]

@@ -162,3 +162,22 @@
     - {do: stop, of: $worker.id, grace_ms: 500}
     - {event: reported}
     - {exit: 0}
+
+- name: credentials-in-an-error-are-masked
+  rule: J14
+  each: [attempt]
+  variables: {ttl_ms: 300000}
+  steps:
+    - {do: connect, token: an-unusual-token}
+    - {use: function-runs}
+    - do: finish
+      token: $held.token
+      permanent: true
+      error: >-
+        an-unusual-token ct_ann_0123456789abcdef0123456789abcdef eyJhbGciOiJFUzI1NiJ9.eyJzdWIiOiJhbm4ifQ.c2ln
+        postgres://ann:p@ss@db:5432/shop postgres://db/shop?password=pass&user=ann https://example.com:8080/@ann
+    - use: error-is-stored
+      message: >-
+        *** *** ***
+        postgres://ann:***@db:5432/shop postgres://db/shop?password=***&user=ann https://example.com:8080/@ann
+      secret: unusual

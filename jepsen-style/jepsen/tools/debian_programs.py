@@ -26,6 +26,7 @@ PACKAGES = {
     "caddy": "caddy",
     "haproxy": "haproxy",
     "pg_ctl": "postgresql",
+    "pgbouncer": "pgbouncer",
 }
 
 # Starts Chromium with the libraries and fonts that were unpacked beside it.
@@ -60,6 +61,7 @@ SCRIPTS = {
     "nginx": (SERVER, "nginx-common"),
     "haproxy": (SERVER, "haproxy"),
     "pg_ctl": (POSTGRES, "^postgresql-[0-9]+$"),
+    "pgbouncer": (SERVER, "pgbouncer"),
 }
 
 

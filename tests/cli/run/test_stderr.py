@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from coterie.cli.run.credentials import credentials_in, masked
+from coterie.client.rpc.credentials import credentials_in, masked
 from tests.cli.machine import Shell
 from tests.cli.run.test_work import run, work_once
 from tests.cli.running import clean_environ, coterie, finish, line_of

@@ -1,4 +1,4 @@
-import { readFileSync } from "node:fs";
+import { readFileSync, statSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import { hostname } from "node:os";
@@ -48,6 +48,7 @@ export function createPlatform({
     processName: `${hostname()}:${process.pid}`,
     token: typeof token === "function" ? token : () => token,
     isTokenReplaceable: typeof token === "function",
+    credentials: () => [tls?.key ?? "", ...credentialsOfEnvironment()].map(String),
 
     connect: (endpoint, headers, signal) =>
       new Promise((resolve, reject) => {
@@ -120,6 +121,20 @@ function tokenOfEnvironment(): ConnectionOptions["token"] {
     }
     return last;
   };
+}
+
+function credentialsOfEnvironment(): string[] {
+  const { env } = process;
+  const files = [env.COTERIE_ACCESS_TOKEN_FILE, env.COTERIE_SECRET_FILE, env.COTERIE_CERT_KEY, env.COTERIE_CERT];
+  const read = (file?: string) => {
+    try {
+      // The read of a named pipe could wait forever.
+      return file && statSync(file).isFile() ? readFileSync(file, "utf8") : "";
+    } catch {
+      return "";
+    }
+  };
+  return [env.COTERIE_ACCESS_TOKEN ?? "", env.COTERIE_SECRET ?? "", ...files.map(read)];
 }
 
 function tlsOfEnvironment(): ConnectionOptions["tls"] {

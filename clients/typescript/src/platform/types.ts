@@ -49,6 +49,8 @@ export interface Platform {
   processName?: string;
   token(): string | undefined | Promise<string>;
   isTokenReplaceable?: boolean;
+  /** Return the texts that have the credentials of this process: tokens, secrets and keys. */
+  credentials?(): string[];
   /** Open a channel, which lasts until `signal` is aborted. `socket` is missing if the upgrade was refused. */
   connect(
     endpoint: string,

@@ -70,6 +70,8 @@ export class Connection {
   readonly acquireWindow = new Window(() => undefined);
   /** Calls at the same time share the token, so that they continue in their order. */
   #token?: Promise<string | undefined>;
+  /** The client's token in its last attempt. */
+  lastToken?: string;
   #tokenState?: "accepted" | "refused";
   /** What the function for the token has thrown. Callers get these errors unchanged. */
   readonly #tokenErrors = new WeakSet<Error>();
@@ -281,7 +283,7 @@ export class Connection {
   async authorization(token?: string): Promise<string | undefined> {
     await this.nodes.ready();
     try {
-      token ??= await (this.#token ??= this.#readToken());
+      token ??= this.lastToken = await (this.#token ??= this.#readToken());
     } catch (cause) {
       this.closed.throwIfAborted();
       const error = isError(cause) ? cause : new Error("the function for the token has failed", { cause });

@@ -7,6 +7,7 @@ import { poll } from "../rpc/waits.js";
 import { onAbort, Scope, settled, sleep } from "../signals.js";
 import { now } from "../time.js";
 import { attemptError, type Attempts, type Outcome } from "./attempts.js";
+import { masked } from "./credentials.js";
 import { Deletes } from "./deletes.js";
 import { type Handler, HANDOVER_DELAY, type ServiceLoop } from "./service.js";
 
@@ -206,10 +207,10 @@ export async function work<Body>(
   ): Operation {
     if (outcome.is === "postponed") return operation("releaseJob", { job, token, delay: outcome.delay });
     if (outcome.is === "running") {
-      const error = outcome.error && attemptError(outcome.error, worker);
+      const error = outcome.error && attemptError(outcome.error, connection, worker);
       return operation("releaseJob", { job, token, error, delay: HANDOVER_DELAY });
     }
-    const request = { job, token, error: attemptError(outcome.error, worker), traceback };
+    const request = { job, token, error: attemptError(outcome.error, connection, worker), traceback };
     return operation(outcome.error instanceof PermanentError ? "failJob" : "releaseJob", request);
   }
 
@@ -220,7 +221,7 @@ export async function work<Body>(
       return endOf(
         reservation,
         outcome,
-        stackOf(outcome.error).slice(0, TRACEBACK_LENGTH_MAX).toWellFormed(),
+        masked(stackOf(outcome.error), connection).slice(0, TRACEBACK_LENGTH_MAX).toWellFormed(),
       );
     if (outcome.is !== "done" || !keepMs || outcome.result === undefined) return undefined;
     try {

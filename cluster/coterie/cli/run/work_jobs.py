@@ -21,7 +21,6 @@ import click
 
 from coterie.api.limits import TRACEBACK_LENGTH_MAX
 from coterie.cli.primitives.jobs import TUBES
-from coterie.cli.run.credentials import credentials_in, masked
 from coterie.cli.support import exits
 from coterie.cli.support.completion import completer
 from coterie.cli.support.options import (
@@ -38,6 +37,7 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.rendering import cell
 from coterie.client.rpc import operations
+from coterie.client.rpc.credentials import credentials_in, masked
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
