@@ -268,11 +268,47 @@ func TestAnOutcomeIsRepeatedWithOneKeyForHours(t *testing.T) {
 			worker := c.NewWorker(WorkerConfig{Tubes: []string{"t"}}, func(context.Context, *Job) error { return outcome })
 			go worker.Run(t.Context())
 			time.Sleep(time.Second)
-			if worker.Shutdown(t.Context()); !isStored || len(keys) != 1 {
+			grace, cancel := context.WithTimeout(t.Context(), 3*time.Hour)
+			defer cancel()
+			if worker.Shutdown(grace); !isStored || len(keys) != 1 {
 				t.Errorf("after %v: stored: %v; keys: %v", outcome, isStored, keys)
 			}
 		})
 	}
+}
+
+func TestAShutdownWithoutADeadlineWaitsForHandlersButNotForAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clientWithOneJobAnd(t, func(request *http.Request) (int, string) {
+			if strings.HasSuffix(request.URL.Path, "/touch") {
+				return http.StatusOK, `{"expires_in_ms": 60000}`
+			}
+			return http.StatusServiceUnavailable, `{"code": "no_leader", "retryable": true, "definite": false}`
+		})
+		var log strings.Builder
+		c.config.Logger = slog.New(slog.NewTextHandler(&log, nil))
+		var hasFinished, hasEnded atomic.Bool
+		worker := c.NewWorker(WorkerConfig{Tubes: []string{"t"}}, func(ctx context.Context, _ *Job) error {
+			hasFinished.Store(sleep(ctx, time.Hour))
+			return nil
+		})
+		go func() { worker.Run(t.Context()); hasEnded.Store(true) }()
+		time.Sleep(time.Second)
+		shutdown := make(chan error, 1)
+		go func() { shutdown <- worker.Shutdown(t.Context()) }()
+		if time.Sleep(time.Hour + 20*time.Second); !hasFinished.Load() || hasEnded.Load() {
+			t.Fatal("the handler was interrupted, or its outcome was not repeated")
+		}
+		if time.Sleep(10 * time.Second); !hasEnded.Load() {
+			t.Fatal("the worker still waits for the cluster")
+		}
+		if err := <-shutdown; !errors.Is(err, ErrUnavailable) {
+			t.Errorf("got %v", err)
+		}
+		if c.Close(); !strings.Contains(log.String(), `waits for its handlers" work="[job `) {
+			t.Errorf("log: %s", &log)
+		}
+	})
 }
 
 func TestARestoredClusterEndsTheRepeatsOfAnOutcome(t *testing.T) {

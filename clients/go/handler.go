@@ -6,7 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime/debug"
-	"sync"
+	"slices"
 	"time"
 )
 
@@ -117,7 +117,7 @@ func (s *Service) call(ctx context.Context, name string, work *held, limit time.
 		return early
 	}
 	ended := make(chan ending, 1)
-	stopAwaiting := s.await()
+	stopAwaiting := s.await(name)
 	defer stopAwaiting()
 	go func() {
 		err := errors.New("the handler has called runtime.Goexit")
@@ -160,14 +160,29 @@ func (s *Service) logUncounted(name string, e ending) {
 	}
 }
 
-// await counts a handler until stop is called. A failed service ends when only blocked handlers are left.
-func (s *Service) await() (stop func()) {
-	s.awaited.Add(1)
-	return sync.OnceFunc(func() {
-		if s.awaited.Add(-1) == 0 && s.failure.Load() != nil {
+// await lists a handler until stop is called. A failed service ends when only blocked handlers are left.
+func (s *Service) await(name string) (stop func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.awaited[&name] = struct{}{}
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if delete(s.awaited, &name); len(s.awaited) == 0 && s.failure.Load() != nil {
 			s.interrupt()
 		}
-	})
+	}
+}
+
+// awaitedNames returns the work of the handlers in progress that are not blocked.
+func (s *Service) awaitedNames() (names []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name := range s.awaited {
+		names = append(names, *name)
+	}
+	slices.Sort(names)
+	return names
 }
 
 func errLate(limit time.Duration) error {

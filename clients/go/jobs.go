@@ -66,12 +66,14 @@ type WorkerConfig struct {
 // The job is done if handle still returns nil, and cancelled otherwise.
 //
 // In an outage, the worker repeats the outcome of a job until the cluster responds, or until
-// a few seconds after the deadline of [Service.Shutdown].
+// [Service.Shutdown] has stopped waiting.
 func (c *Client) NewWorker(config WorkerConfig, handle func(context.Context, *Job) error) *Service {
-	return c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
+	s := c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
 		(&worker{handlers: h, tubes: config.Tubes, handle: handle, done: make(chan doneJob, min(h.concurrency, reserveMax))}).run(ctx, accepting)
 		return nil
 	})
+	s.isWorker = true
+	return s
 }
 
 const (

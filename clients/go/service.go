@@ -5,12 +5,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 )
 
-// retryPause is the pause of a service after a failed request or a lost session.
-const retryPause = 500 * time.Millisecond
+const (
+	// retryPause is the pause of a service after a failed request or a lost session.
+	retryPause = 500 * time.Millisecond
+	// outcomeGrace is how long a Shutdown without a deadline waits for the cluster after the last handler.
+	outcomeGrace = 25 * time.Second
+)
 
 // A Service calls a function in the background of a program: for jobs ([Client.NewWorker]), for
 // tasks ([Client.NewRunner]), or while it leads a group ([Client.NewCandidate]). It continues
@@ -26,13 +31,16 @@ type Service struct {
 	stop, stopAccepting, interrupt context.CancelFunc
 	done                           chan struct{}
 
-	failure atomic.Pointer[error] // the first one
-	// awaited counts the handlers in progress that are not blocked.
-	awaited atomic.Int64
+	failure  atomic.Pointer[error] // the first one
+	isWorker bool
+
+	mu sync.Mutex
+	// awaited has the work of the handlers in progress that are not blocked. Two attempts can have the same name.
+	awaited map[*string]struct{}
 }
 
 func (c *Client) newService(run func(ctx, accepting context.Context, s *Service) error) *Service {
-	s := &Service{client: c, run: run, done: make(chan struct{})}
+	s := &Service{client: c, run: run, done: make(chan struct{}), awaited: map[*string]struct{}{}}
 	s.stopped, s.stop = context.WithCancel(context.Background())
 	s.accepting, s.stopAccepting = context.WithCancel(s.stopped)
 	s.running, s.interrupt = context.WithCancel(context.Background())
@@ -85,10 +93,19 @@ func (s *Service) Run(ctx context.Context) error {
 // and returns the error of ctx at once. The context of a leader is cancelled without that wait. Each
 // handler keeps its job, task or leadership until it returns, or the client is closed. From now on, the
 // errors of jobs and tasks are only logged, except for [Permanent] ones and the time limit.
+//
+// If ctx has no deadline, a worker waits for its handlers without a limit, and logs their jobs. In an outage,
+// Shutdown then returns [ErrUnavailable] 25 s after the last handler has returned.
 func (s *Service) Shutdown(ctx context.Context) error {
 	s.stop()
 	if !s.isStarted.Load() {
 		return nil
+	}
+	var overdue <-chan struct{}
+	if _, hasDeadline := ctx.Deadline(); s.isWorker && !hasDeadline {
+		watching, cancel := context.WithCancel(ctx)
+		defer cancel()
+		overdue = s.watchHandlers(watching)
 	}
 	select {
 	case <-s.done:
@@ -96,7 +113,33 @@ func (s *Service) Shutdown(ctx context.Context) error {
 	case <-ctx.Done():
 		s.interrupt()
 		return ctx.Err()
+	case <-overdue:
+		s.interrupt()
+		return fmt.Errorf("coterie: the outcome of a job may not be stored, so it can run again: %w", ErrUnavailable)
 	}
+}
+
+// watchHandlers logs the handlers in progress once a minute, until ctx is done. It closes the channel when
+// none has run for outcomeGrace.
+func (s *Service) watchHandlers(ctx context.Context) <-chan struct{} {
+	overdue := make(chan struct{})
+	go func() {
+		var logged time.Time
+		// A job that was reserved just before the stop can still start.
+		for busy := time.Now(); time.Since(busy) < outcomeGrace; {
+			if names := s.awaitedNames(); len(names) > 0 {
+				if busy = time.Now(); busy.Sub(logged) >= time.Minute {
+					logged = busy
+					s.client.config.Logger.Info("coterie: a worker is stopping, and waits for its handlers", "work", names)
+				}
+			}
+			if !sleep(ctx, time.Second) {
+				return
+			}
+		}
+		close(overdue)
+	}()
+	return overdue
 }
 
 // fail ends the service with an error, and interrupts its handlers.

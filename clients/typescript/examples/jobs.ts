@@ -8,5 +8,8 @@ await using client = new Client();
 await client.put("mail", { to: "ann" });
 
 const worker = client.worker("mail", send, { concurrency: 4 });
-for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => void worker.stop());
+// The first signal lets the jobs in progress finish. A second one interrupts them.
+let signals = 0;
+for (const signal of ["SIGINT", "SIGTERM"])
+  process.on(signal, () => void worker.stop(++signals > 1 ? { graceMs: 0 } : {}));
 await worker.done;

@@ -3,14 +3,19 @@
 import assert from "node:assert/strict";
 import { test, type TestContext } from "node:test";
 import { PermanentError } from "../src/errors.js";
+import { Client, type Job } from "../src/index.js";
 import { Hold } from "../src/lease.js";
+import type { Operation } from "../src/operations.js";
 import { createPlatform } from "../src/platform/node.js";
 import { Connection } from "../src/rpc/connection.js";
 import { Attempts, type Outcome } from "../src/services/attempts.js";
 import { ServiceLoop } from "../src/services/service.js";
 import { Scope } from "../src/signals.js";
+import { now } from "../src/time.js";
 
 const LIMIT_MS = 3_600_000;
+// The tests may run in a pod.
+delete process.env.KUBERNETES_SERVICE_HOST;
 
 /** Start a service whose attempts the test begins. */
 function setUp(t: TestContext) {
@@ -149,3 +154,47 @@ test("the failure of a service excuses no error", async (t) => {
   await pass(0, 250);
   assert.equal(attempt.outcome?.is, "failed");
 });
+
+/** Stop a worker while it runs a job, whose outcome will get no response. */
+async function stoppedWorker(t: TestContext, options: { graceMs?: number } = {}) {
+  const { pass } = setUp(t);
+  const jobs = [{ job: 17, tube: "mail", token: 1, ttr_ms: 10 * LIMIT_MS }];
+  t.mock.method(Connection.prototype, "send", async ({ call }: Operation) => {
+    if (!call.endsWith("/touch") && jobs.length === 0) await new Promise(() => {});
+    const body = { jobs: jobs.splice(0), expires_in_ms: 10 * LIMIT_MS };
+    return { body, sentAt: now(), firstSentAt: now() };
+  });
+  const reports: string[] = [];
+  const client = new Client({ endpoints: "127.0.0.1:1", onError: ({ message }) => reports.push(message) });
+  const state: { job?: Job; resume?: () => void; hasEnded?: boolean } = {};
+  const handler = (job: Job) => new Promise<void>((resume) => Object.assign(state, { job, resume }));
+  const worker = client.worker("mail", handler, options);
+  await pass(0, 0, 0);
+  void worker.stop().then(() => (state.hasEnded = true));
+  return { pass, reports, state, worker };
+}
+
+test("a stop waits for a job without a limit, but not for an outage", async (t) => {
+  const { pass, reports, state } = await stoppedWorker(t);
+  await pass(5000, LIMIT_MS, 3000);
+  assert.deepEqual([state.job?.signal.aborted, state.hasEnded], [false, undefined]);
+  assert.match(reports[0]!, /waits for its handlers: job 17 of "mail"/);
+  state.resume!();
+  await pass(0, 24_000);
+  assert.ok(!state.hasEnded);
+  await pass(1000, 3000);
+  assert.ok(state.hasEnded);
+});
+
+for (const limit of ["graceMs", "Kubernetes", "a second stop"]) {
+  test(`${limit} limits a stop`, async (t) => {
+    if (limit === "Kubernetes") process.env.KUBERNETES_SERVICE_HOST = "kubernetes.invalid";
+    t.after(() => delete process.env.KUBERNETES_SERVICE_HOST);
+    const { pass, state, worker } = await stoppedWorker(t, limit === "graceMs" ? { graceMs: 25_000 } : {});
+    if (limit === "a second stop") void worker.stop({ graceMs: 25_000 });
+    await pass(24_999);
+    assert.equal(state.job?.signal.aborted, false);
+    await pass(1);
+    assert.equal(state.job?.signal.aborted, true);
+  });
+}

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
-	"time"
 
 	"coterie"
 	"coterie/api"
@@ -43,11 +42,11 @@ func main() {
 	}
 
 	worker := client.NewWorker(coterie.WorkerConfig{Tubes: []string{"mail"}, Concurrency: 4}, send)
-	// After a signal, the jobs in progress have 25 s to finish.
+	// The first signal lets the jobs in progress finish. A second one interrupts them.
 	context.AfterFunc(signalled, func() {
-		grace, cancel := context.WithTimeout(context.Background(), 25*time.Second)
+		again, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 		defer cancel()
-		worker.Shutdown(grace)
+		worker.Shutdown(again)
 	})
 	if err := worker.Run(context.Background()); err != nil {
 		log.Fatal(err)

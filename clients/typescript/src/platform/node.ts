@@ -46,6 +46,7 @@ export function createPlatform({
   return {
     endpoints: process.env.COTERIE_NO_SHUFFLE ? urls : shuffled(urls),
     processName: `${hostname()}:${process.pid}`,
+    isInKubernetes: Boolean(process.env.KUBERNETES_SERVICE_HOST),
     token: typeof token === "function" ? token : () => token,
     isTokenReplaceable: typeof token === "function",
     credentials: () => [tls?.key ?? "", ...credentialsOfEnvironment()].map(String),
@@ -125,7 +126,12 @@ function tokenOfEnvironment(): ConnectionOptions["token"] {
 
 function credentialsOfEnvironment(): string[] {
   const { env } = process;
-  const files = [env.COTERIE_ACCESS_TOKEN_FILE, env.COTERIE_SECRET_FILE, env.COTERIE_CERT_KEY, env.COTERIE_CERT];
+  const files = [
+    env.COTERIE_ACCESS_TOKEN_FILE,
+    env.COTERIE_SECRET_FILE,
+    env.COTERIE_CERT_KEY,
+    env.COTERIE_CERT,
+  ];
   const read = (file?: string) => {
     try {
       // The read of a named pipe could wait forever.

@@ -47,6 +47,7 @@ export interface Platform {
   endpoints: string[];
   /** The default name of sessions. */
   processName?: string;
+  isInKubernetes?: boolean;
   token(): string | undefined | Promise<string>;
   isTokenReplaceable?: boolean;
   /** Return the texts that have the credentials of this process: tokens, secrets and keys. */

@@ -6,6 +6,11 @@ import { onAbort, Scope, settled, sleep } from "../signals.js";
 import { after } from "../time.js";
 
 const PAUSE_MS = 500;
+/** The grace time where a stop needs a limit. Kubernetes kills a process after 30 s. */
+export const GRACE_MS = 25_000;
+/** A stop without a limit reports the handlers that it waits for: first after a short time, and then regularly. */
+const REPORT_FIRST_MS = 5000;
+const REPORT_EVERY_MS = 60_000;
 /** How long a handler may continue after its time limit, before its service fails. */
 const BLOCKED_AFTER_MS = 60_000;
 /** The time for the process to end, if a handler still runs when its client is closed. */
@@ -22,7 +27,7 @@ export interface Service extends AsyncDisposable {
    * Start nothing new, and wait until the handlers in progress have returned. After `graceMs`, abort their signals, and
    * wait only 3 s more. The signal of a leader is aborted at once. A handler keeps its work until it returns, or the
    * client is closed. From now on, its errors are only logged, except for `PermanentError` and the time limit.
-   * Do not await this in a handler.
+   * Without a limit, it waits for the cluster until 28 s after the last handler. Do not await this in a handler.
    */
   stop(options?: { graceMs?: number }): Promise<void>;
 }
@@ -30,7 +35,10 @@ export interface Service extends AsyncDisposable {
 export interface ServiceOptions {
   /** Stops it, as `stop()` does. */
   signal?: AbortSignal;
-  /** The default of `stop()`. Default: 25,000; for an election, 0. */
+  /**
+   * The default of `stop()`. For a worker, the default is `Infinity`, or 25,000 if `KUBERNETES_SERVICE_HOST` is set.
+   * For a runner, it is 25,000, and for an election, 0.
+   */
   graceMs?: number;
 }
 
@@ -63,11 +71,13 @@ export class ServiceLoop implements Service {
   readonly #graceMs: number;
   #failure?: { error: unknown };
   #hasEnded = false;
+  /** It was stopped without a limit. */
+  #isDraining = false;
 
   constructor(
     readonly connection: Connection,
     readonly subject: string,
-    { signal, graceMs = 25_000 }: ServiceOptions,
+    { signal, graceMs = GRACE_MS }: ServiceOptions,
     run: (loop: ServiceLoop) => Promise<void>,
   ) {
     this.#graceMs = graceMs;
@@ -198,19 +208,43 @@ export class ServiceLoop implements Service {
   }
 
   #onBlocked(hold: Hold): void {
-    this.fail(new Error(`${hold.subject} is blocked after maxRunMs; restart the process`), this.#graceMs);
+    const graceMs = this.#graceMs === Infinity ? GRACE_MS : this.#graceMs;
+    this.fail(new Error(`${hold.subject} is blocked after maxRunMs; restart the process`), graceMs);
     this.#stopAwaiting(hold);
   }
 
-  /** End a failed service when only blocked handlers are left. */
   #stopAwaiting(hold: Hold): void {
     this.#awaited.delete(hold);
-    if (this.#failure && this.#awaited.size === 0) this.#beginStop(0);
+    this.#limitIfIdle();
+  }
+
+  /**
+   * End a failed service when only blocked handlers are left. Also limit a stop after its last handler, because in an
+   * outage, it would repeat the outcomes forever.
+   */
+  #limitIfIdle(): void {
+    if (this.#awaited.size > 0) return;
+    if (this.#failure) this.#beginStop(0);
+    else if (this.#isDraining) this.#beginStop(GRACE_MS);
+  }
+
+  #reportAwaitedAfter(ms: number): void {
+    const report = () => {
+      if (this.#awaited.size === 0) return;
+      const subjects = [...this.#awaited].map(({ subject }) => subject).join(", ");
+      this.connection.report(`${this.subject} is stopping, and waits for its handlers`, new Error(subjects));
+      this.#reportAwaitedAfter(REPORT_EVERY_MS);
+    };
+    this.#graceTimers.push(after(ms, report));
   }
 
   #stop(graceMs: number): void {
     this.stopped.abort();
     this.#beginStop(graceMs);
+    if (graceMs !== Infinity || this.#isDraining || this.#hasEnded) return;
+    this.#isDraining = true;
+    this.#reportAwaitedAfter(REPORT_FIRST_MS);
+    this.#limitIfIdle();
   }
 
   #beginStop(graceMs: number): void {
