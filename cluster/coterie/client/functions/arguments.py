@@ -27,6 +27,8 @@ from msgspec import inspect as types
 
 from coterie.api.schema.converting import prepare
 from coterie.api.schema.fields import printable
+from coterie.client.functions.attributes import lost_attribute
+from coterie.client.rpc.signatures import signature_of
 
 _MEMBERS = msgspec.json.Decoder(dict[str, msgspec.Raw])
 _SCALARS = frozenset({str, int, float, bool, type(None)})
@@ -46,7 +48,7 @@ class Arguments:
     """
 
     def __init__(self, name: str, function: Callable[..., object]):
-        self._name, self._signature = name, inspect.signature(function)
+        self._name, self._signature = name, signature_of(function)
         self._globals = getattr(inspect.unwrap(function), "__globals__", {})
         # The name of `**kwargs`, whose annotation applies to all other arguments.
         self._others = ""
@@ -246,7 +248,15 @@ def _first_change(sent: Any, arrived: Any, is_precise: Precision) -> tuple[Any, 
         return sent, arrived
     if (parts := _parts(sent, arrived, is_precise)) is None:
         return (sent, arrived) if _is_changed(sent, arrived, is_precise) else None
-    return next(filter(None, starmap(_first_change, parts)), None)
+    if change := next(filter(None, starmap(_first_change, parts)), None):
+        return change
+    return (sent, arrived) if _lost_attribute(sent, arrived) else None
+
+
+def _lost_attribute(sent: Any, arrived: Any) -> str | None:
+    kind: Any = type(arrived)
+    fields = _fields_of(kind)
+    return None if fields is None else lost_attribute(sent, arrived, fields)
 
 
 def _is_changed(sent: Any, arrived: Any, is_precise: Precision) -> bool:
@@ -372,6 +382,11 @@ def _has_any(info: types.Type, outer: tuple[type, ...] = ()) -> bool:
 
 def _describe(sent: object, arrived: object) -> str:
     """Return the error for a part that has changed."""
+    if name := _lost_attribute(sent, arrived):
+        return (
+            f'the attribute "{name}" of {type(sent).__name__} is not a field, so the worker would not get '
+            "its value; declare it as a field with an annotation, or pass it as another argument"
+        )
     advice = "annotate the parameter or the field with its exact type, or pass JSON values"
     if type(sent) is type(arrived) or {type(sent), type(arrived)} <= {int, float, Decimal}:
         advice = (
