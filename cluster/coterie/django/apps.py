@@ -4,6 +4,8 @@ from django.apps import AppConfig
 from django.core import checks
 
 from coterie.django.checks import check_backends, check_outbox
+from coterie.django.compat import signals
+from coterie.django.queries import on_task_started
 
 
 class CoterieConfig(AppConfig):
@@ -13,7 +15,8 @@ class CoterieConfig(AppConfig):
     label = "coterie"
 
     def ready(self) -> None:
-        """Register the checks."""
+        """Register the checks, and prepare the connections of tasks."""
         # django-tasks would call the checks of a backend only if it is an installed app.
         checks.register(check_backends)
         checks.register(check_outbox, checks.Tags.database)
+        signals.task_started.connect(on_task_started)
