@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from coterie.api.schema.durations import ms_of, optional_ms
-from coterie.client.functions.declarations import Declarations, Item
+from coterie.api.schema.durations import optional_ms
+from coterie.client.functions.declarations import Declarations
+from coterie.client.functions.limits import checked_limits
 from coterie.client.sync.client import Client
 from coterie.django.calls import Call, job_for
-from coterie.django.options import Config, ScheduleOptions
+from coterie.django.options import Config, QueueOptions, ScheduleOptions
 
 
 class BackendDeclarations(Declarations):
@@ -16,38 +17,15 @@ class BackendDeclarations(Declarations):
 
     def __init__(self, config: Config, client: Client) -> None:
         schedules = {name: schedule_for(config, each) for name, each in config.schedules.items()}
-        super().__init__(client, config.tube(config.alias), schedules, "manage.py coterie_apply")
-        self._config = config
-        for queue, options in config.per_queue.items():
-            if options.group_limit is not None:
-                self.declared[Item("group limit", queue)] = _group_limit(
-                    options.group_limit, blocks=False
-                )
-            if options.rate is not None:
-                self.declared[Item("rate", queue)] = _rate(options.rate, ms_of(options.per or "1s"))
-
-    def read(self) -> dict[Item, Any]:
-        """Return the schedules and the limits that the cluster has."""
-        found = super().read()
-        for queue in self._config.known_queues:
-            tube = self._client.tube(self._config.tube(queue)).show()
-            if tube.group_limit is not None:
-                found[Item("group limit", queue)] = _group_limit(
-                    tube.group_limit, blocks=tube.failed_blocks_group
-                )
-            if tube.rate is not None:
-                found[Item("rate", queue)] = _rate(tube.rate.limit, tube.rate.per_ms)
-        return found
-
-    def write(self, item: Item) -> None:
-        """Give a schedule or a limit its declared value, or remove it."""
-        value, tube = self.declared.get(item), self._client.tube(self._config.tube(item.name))
-        if item.category == "group limit":
-            tube.configure(**value or _group_limit(None, blocks=None))
-        elif item.category == "rate":
-            tube.configure(**value or {"rate": None})
-        else:
-            super().write(item)
+        # The settings list all limits, so a deployment removes any other limit of a queue.
+        limits = {}
+        for queue in config.known_queues:
+            each = config.per_queue.get(queue, QueueOptions())
+            limits[queue] = checked_limits(
+                each.rate, each.per, each.group_limit, failed_blocks_group=False
+            )
+        owner, command = config.tube(config.alias), "manage.py coterie_apply"
+        super().__init__(client, owner, schedules, limits, command, config.options.prefix)
 
 
 def scheduled_task(config: Config, schedule: ScheduleOptions) -> Any:
@@ -72,11 +50,3 @@ def schedule_for(config: Config, schedule: ScheduleOptions) -> dict[str, Any]:
         "jitter_ms": optional_ms(schedule.jitter),
         "job": {"tube": config.tube(task.queue_name), "body": body, **settings},
     }
-
-
-def _group_limit(limit: int | None, *, blocks: bool | None) -> dict[str, Any]:
-    return {"group_limit": limit, "failed_blocks_group": blocks}
-
-
-def _rate(limit: int, per_ms: int) -> dict[str, object]:
-    return {"rate": limit, "per": f"{per_ms}ms"}

@@ -33,7 +33,7 @@ def test_an_app_needs_no_type_of_a_result_or_of_its_hook() -> None:
         yield None
 
     @app.job
-    def share(order: Order, more: list[Order]) -> Fraction | None:
+    def share(order: Order, more: list[Order]) -> Fraction | None:  # noqa: F821
         calls.append([order, *more])
 
     @dataclass

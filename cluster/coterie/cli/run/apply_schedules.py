@@ -1,4 +1,4 @@
-"""`coterie schedules apply`: the step of a deployment that sets the schedules of an app."""
+"""`coterie schedules apply`: the step of a deployment that sets the schedules and the limits of an app."""
 
 from __future__ import annotations
 
@@ -15,20 +15,20 @@ Examples:
   coterie schedules apply shop.jobs:app
 
 The schedules of the app "shop" have names that start with "shop.schedules/". Others are left alone.
-A paused schedule stays paused.
+A paused schedule stays paused. A limit of a tube changes only if app.tube names it; None removes it.
 
 Exit codes: see coterie --help
 """
 
 
-@click.command("apply", short_help="Set the schedules that a Python app declares.", epilog=EPILOG)
+@click.command("apply", short_help="Set the schedules and limits of a Python app.", epilog=EPILOG)
 @click.argument("target", metavar="MODULE:ATTRIBUTE")
 @click.option("--dry-run", is_flag=True, help="Only show the changes.")
 @cluster_options
 def command(target: str, dry_run: bool, endpoints: tuple[str, ...]) -> None:
-    """Create, change and remove schedules, as the functions of a coterie.App declare them.
+    """Create, change and remove schedules and the limits of tubes, as a coterie.App declares them.
 
-    Run this once in each deployment. A worker only creates missing schedules, because its
+    Run this once in each deployment. A worker only creates missing ones, because its
     code may be that of an older version.
     """
     from coterie.client.functions.app import App, declarations_of

@@ -1,4 +1,4 @@
-"""Bring the schedules that a program declares to the cluster, for an `App` and for Django.
+"""Bring the schedules and the limits that a program declares to the cluster, for an `App` and for Django.
 
 A deployment makes the cluster match the declarations. A worker only creates missing items, because its
 code may be that of an older version. For the same reason, a deployment records the removed items:
@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from coterie.client.functions.limits import Limits, read_limits, write_limit
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.requests import setting
@@ -26,7 +27,7 @@ _DIFFERENCES = {
 
 
 class Item(NamedTuple):
-    """A schedule, or another kind of thing that a subclass of `Declarations` declares."""
+    """A schedule, or the rate or the group limit of a tube."""
 
     category: str
     name: str
@@ -46,23 +47,34 @@ class Declarations:
     Args:
         owner: the start of the names of its schedules, its lock and its pool.
         schedules: by name, each with the members of a `ScheduleSummary`.
+        limits: by the name of their tube. None removes a limit, and one that is not listed is left alone.
         command: the step of a deployment that calls `apply`, for warnings.
+        tube_prefix: the start of the names of the tubes, which `limits` and the messages leave out.
 
     Attributes:
         declared: the value of each item.
     """
 
     def __init__(
-        self, client: Client, owner: str, schedules: Mapping[str, Any], command: str
+        self,
+        client: Client,
+        owner: str,
+        schedules: Mapping[str, Any],
+        limits: Mapping[str, Limits],
+        command: str,
+        tube_prefix: str = "",
     ) -> None:
         self._client, self._prefix, self._command = client, schedule_prefix(owner), command
         self._lock_name = f"{owner}.schedules"
         self._removed = client.pool(f"{owner}.removed")
         self.declared = {Item("schedule", name): _whole(value) for name, value in schedules.items()}
+        self._limits, self._tube_prefix = limits, tube_prefix
+        for name, each in limits.items():
+            self.declared |= {Item(kind, name): value for kind, value in each.items() if value}
 
     def changes(self) -> dict[Item, str]:
         """Return the items that differ in the cluster, each with "create", "change" or "remove"."""
-        declared, current = self.declared, self.read()
+        declared, current = self.declared, self._read()
         return {
             item: "create" if item not in current else "change" if item in declared else "remove"
             for item in sorted(declared | current)
@@ -83,7 +95,7 @@ class Declarations:
             # A schedule with the right settings can still belong to a thief, whose memory limit would refuse its jobs.
             schedules = {item for item in self.declared if item.category == "schedule"}
             for item in sorted(changes.keys() | schedules):
-                self.write(item)
+                self._write(item)
             return changes
 
     def create_missing(self) -> None:
@@ -110,17 +122,24 @@ class Declarations:
             text = "%s is %s; if this code is the newest, run %s to %s it"
             LOG.warning(text, item, _DIFFERENCES[change], self._command, change)
 
-    def read(self) -> dict[Item, Any]:
+    def _read(self) -> dict[Item, Any]:
         """Return the items that the cluster has."""
-        return {
+        found = {
             Item("schedule", each.name.removeprefix(self._prefix)): msgspec.to_builtins(each)
             for each in self._client.schedules(self._prefix)
         }
+        for name, listed in self._limits.items():
+            current = read_limits(self._client.tube(self._tube_prefix + name))
+            found |= {Item(kind, name): current[kind] for kind in listed if current[kind]}
+        return found
 
-    def write(self, item: Item) -> None:
+    def _write(self, item: Item) -> None:
         """Give an item its declared value, or remove it."""
         name = self._prefix + item.name
-        if item in self.declared:
+        if item.category != "schedule":
+            tube = self._client.tube(self._tube_prefix + item.name)
+            write_limit(tube, item.category, self.declared.get(item))
+        elif item in self.declared:
             fields = as_request(self.declared[item]) | {"start": setting(None)}
             self._client.call(operations.set_schedule(name, **fields))
         else:
@@ -133,7 +152,7 @@ class Declarations:
                 if change != "create" or str(item) in removed:
                     continue
                 try:
-                    self.write(item)
+                    self._write(item)
                 except Forbidden as error:
                     # A limit needs more rights than the schedules after it.
                     LOG.warning("cannot create %s: %s", item, error)
