@@ -91,7 +91,8 @@ def _parts_of(value: Any) -> Mapping[Any, Any] | None:
     if isinstance(value, MethodType):
         return {"function": value.__func__, "object": value.__self__}
     # An object without `__eq__`, such as a new lock, would equal only itself.
-    if _has_fields(value) or (type(value).__eq__ is object.__eq__ and not isinstance(value, type)):
+    kind: Any = type(value)
+    if _has_fields(value) or (kind.__eq__ is object.__eq__ and not isinstance(value, type)):
         return _attributes_of(value)
     return None
 

@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from coterie.api.jobs import GroupLimit, RateLimit
-from coterie.api.limits import JOB_LENGTH_MS_MAX
+from coterie.api.limits import LENGTH_MS_MAX
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of
 from coterie.api.schema.settings import KEEP
@@ -32,7 +32,7 @@ def checked_limits(
         raise ValueError("failed_blocks_group needs a group_limit")
     limits: Limits = {}
     if rate is not KEEP:
-        per_ms = ms_of("1s" if per is None else per, "per", least_ms=1, most_ms=JOB_LENGTH_MS_MAX)
+        per_ms = ms_of("1s" if per is None else per, "per", least_ms=1, most_ms=LENGTH_MS_MAX)
         limits["rate"] = _rate(checked_option("rate", rate, RateLimit | None), per_ms)
     if group_limit is not KEEP:
         limits["group limit"] = _group_limit(
