@@ -24,8 +24,10 @@ pytestmark = [
 ]
 
 
-def test_an_app_needs_no_type_of_a_result_or_of_its_hook() -> None:
-    app, calls = App("shop"), []
+def test_an_app_needs_no_type_of_a_result_or_of_a_hook() -> None:
+    def report(job: Job, arguments: object, error: BaseException) -> None: ...
+
+    app, calls = App("shop", on_given_up=report), []
 
     @app.around
     def hook(job: Job) -> Iterator[Fraction | None]:
