@@ -66,12 +66,14 @@ type WorkerConfig struct {
 // The job is done if handle still returns nil, and cancelled otherwise.
 //
 // In an outage, the worker repeats the outcome of a job until the cluster responds, or until
-// a few seconds after the deadline of [Service.Shutdown].
+// [Service.Shutdown] has stopped waiting.
 func (c *Client) NewWorker(config WorkerConfig, handle func(context.Context, *Job) error) *Service {
-	return c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
+	s := c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
 		(&worker{handlers: h, tubes: config.Tubes, handle: handle, done: make(chan doneJob, min(h.concurrency, reserveMax))}).run(ctx, accepting)
 		return nil
 	})
+	s.isWorker = true
+	return s
 }
 
 const (
@@ -357,7 +359,7 @@ func (w *worker) report(ctx context.Context, r api.Reservation, outcome error) e
 		return requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Error: described, Traceback: stack})
 	}
 	// The cluster keeps the end of a traceback, but a Go stack starts with the cause.
-	_, err := w.end(ctx, failed(""), failed(fmt.Sprintf("%.4000s", f.stack)), f.stack != "")
+	_, err := w.end(ctx, failed(""), failed(fmt.Sprintf("%.4000s", w.client.masked(f.stack))), f.stack != "")
 	return err
 }
 

@@ -47,8 +47,11 @@ export interface Platform {
   endpoints: string[];
   /** The default name of sessions. */
   processName?: string;
+  isInKubernetes?: boolean;
   token(): string | undefined | Promise<string>;
   isTokenReplaceable?: boolean;
+  /** Return the texts that have the credentials of this process: tokens, secrets and keys. */
+  credentials?(): string[];
   /** Open a channel, which lasts until `signal` is aborted. `socket` is missing if the upgrade was refused. */
   connect(
     endpoint: string,
