@@ -26,6 +26,7 @@ from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
 from coterie.django.relay import Relay
+from coterie.django.task import Task
 from coterie.django.worker import task_worker
 from coterie.errors import JobNotFound
 
@@ -42,6 +43,7 @@ def _shared_client(endpoints: str | tuple[str, ...] | None, tls: Any, token: Any
 class CoterieBackend(compat.BaseTaskBackend):
     """Stores tasks and their results in a Coterie cluster. In Django's tests, it runs them itself."""
 
+    task_class = Task
     supports_defer = True
     supports_async_task = True
     supports_get_result = True

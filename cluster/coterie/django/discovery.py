@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pkgutil
 import re
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache
@@ -49,13 +50,28 @@ def _tasks_in(packages: tuple[ModuleType, ...], modules: tuple[str, ...]) -> Map
         if package.__name__.partition(".")[0] not in {"django", "django_tasks"}:
             for folder in vars(package).get("__path__", ()):
                 found += _importable(_search(Path(folder), package.__name__))
-    return {
-        value.module_path: value
-        for module in found
-        for value in list(vars(module).values())
-        # `isinstance` would evaluate lazy objects.
-        if issubclass(type(value), base.Task)
-    }
+    values = [value for module in found for value in list(vars(module).values())]
+    tasks: dict[str, Any] = {}
+    # A copy such as `urgent = report.using(queue_name="urgent")` has the path of its original, which must win.
+    for task in sorted(map(_as_defined, filter(_is_task, values)), key=_is_copy):
+        tasks.setdefault(task.module_path, task)
+    return tasks
+
+
+def _is_task(value: object) -> bool:
+    # `isinstance` would evaluate lazy objects.
+    return issubclass(type(value), base.Task)
+
+
+def _is_copy(task: Any) -> bool:
+    """Return whether `using` has made a task. The task of another backend does not show that."""
+    return getattr(task, "is_copy", False)
+
+
+def _as_defined(task: Any) -> Any:
+    """Return the task that has the name of this task's function in its module, or else this task."""
+    named: Any = getattr(sys.modules.get(task.func.__module__), task.name, None)
+    return named if _is_task(named) and named.func is task.func else task
 
 
 def _search(folder: Path, package: str) -> Iterator[str]:
