@@ -27,6 +27,16 @@ class OutOfStock(Exception):
     """An exception with a module."""
 
 
+class Shortages(ExceptionGroup):
+    """A group with a module."""
+
+
+@tasks.task
+def fail_many(is_own: bool, count: int) -> None:
+    errors = [ExceptionGroup("inner", [OutOfStock("x" * 2_000)]) for _ in range(count)]
+    raise (Shortages if is_own else ExceptionGroup)("outer", errors)
+
+
 @tasks.task
 def add(first: int, second: int = 0, tenant: int | None = None) -> int:
     return first + second

@@ -115,6 +115,13 @@ def test_sys_exit_is_the_error_of_its_task(shop: Any, make: Any) -> None:
     assert finished(make(), shop.leave.enqueue()).errors[0].exception_class is SystemExit
 
 
+@pytest.mark.parametrize("count", [1, 20])
+def test_an_exception_group_has_its_class(shop: Any, make: Any, count: int) -> None:
+    for is_own, kind in ((False, ExceptionGroup), (True, shop.Shortages)):
+        result = finished(make(), shop.fail_many.enqueue(is_own, count))
+        assert result.errors[0].exception_class is kind
+
+
 def test_retries_of_a_task_override_those_of_its_queue(
     shop: Any, make: Any, coterie: VirtualCluster
 ) -> None:

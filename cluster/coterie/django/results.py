@@ -202,13 +202,22 @@ def _error_of(error: LastError, traceback: str | None) -> Any:
     Django imports the path, and a message can forge lines of a traceback. So only loaded classes count.
     """
     text = traceback or f"{error.type}: {error.message}\n"
-    paths = [path_of(one) for one in _with_subclasses(BaseException) if one.__name__ == error.type]
-    positions = {path: f"\n{text}".rfind("\n" + path.removeprefix("builtins.")) for path in paths}
-    path = max(positions, key=positions.__getitem__, default="")
+    kinds = {one for one in _with_subclasses(BaseException) if one.__name__ == error.type}
+    positions = {kind: _last_line_of(kind, text) for kind in kinds}
+    kind = max(positions, key=positions.__getitem__, default=Exception)
+    # The line of a group is in the middle of its traceback, so a shortened traceback may lack it.
+    is_only_group = len(kinds) == 1 and issubclass(kind, BaseExceptionGroup)
+    is_known = positions.get(kind, -1) >= 0 or is_only_group
     return base.TaskError(
-        exception_class_path=path if positions.get(path, -1) >= 0 else "builtins.Exception",
-        traceback=text,
+        exception_class_path=path_of(kind if is_known else Exception), traceback=text
     )
+
+
+def _last_line_of(kind: type, traceback: str) -> int:
+    """Return the position of the last line that reports an exception of a class, or -1."""
+    indent = "  | " if issubclass(kind, BaseExceptionGroup) else ""
+    name = path_of(kind).removeprefix("builtins.")
+    return max(f"\n{traceback}".rfind(f"\n{start}{name}") for start in ("", indent))
 
 
 def _with_subclasses(kind: type[BaseException]) -> Iterator[type]:
