@@ -122,3 +122,49 @@ def test_an_error_is_the_outcome_of_the_task(shop: Any, make: Any, seen: list[st
     assert "in fail" in result.errors[0].traceback
     assert shop.leave.enqueue().errors[0].exception_class is SystemExit
     assert shop.value.enqueue("decimal").errors[0].exception_class is TypeError
+
+
+def test_a_key_is_unique_until_its_task_has_finished(shop: Any, backend: Any) -> None:
+    task = shop.add.using(key="sum")
+    assert [task.enqueue(number).return_value for number in (1, 2)] == [1, 2]
+    waiting = task.using(run_after=datetime(3000, 1, 1, tzinfo=UTC)).enqueue(3)
+    duplicate = task.enqueue(4)
+    assert (duplicate.id, duplicate.status, duplicate.args) == (waiting.id, "READY", [3])
+    assert task.using(replace=True).enqueue(5).return_value == 5
+    assert not backend.cancel(waiting.id)
+
+
+@pytest.mark.parametrize(("replace", "value"), [(False, 1), (True, 3)])
+def test_a_commit_runs_one_task_for_each_key(
+    shop: Any, seen: list[str], replace: bool, value: int
+) -> None:
+    task = shop.add.using(key="sum", replace=replace)
+    with atomic():
+        result, *_ = map(task.enqueue, (1, 2, 3))
+        with rolled_back():
+            task.enqueue(4)
+    result.refresh()
+    assert (result.return_value, seen.count("READY"), seen.count("RUNNING")) == (value, 3, 1)
+
+
+def test_a_task_can_replace_itself(shop: Any) -> None:
+    later = shop.add.using(key="sum", replace=True, run_after=datetime(3000, 1, 1, tzinfo=UTC))
+
+    def enqueue_again(**_: object) -> None:
+        later.enqueue(2)
+
+    signals.task_started.connect(enqueue_again)
+    result = shop.add.using(key="sum").enqueue(1)
+    signals.task_started.disconnect(enqueue_again)
+    result.refresh()
+    assert result.status == "READY"
+
+
+def test_each_test_starts_with_free_keys(shop: Any) -> None:
+    def check() -> None:
+        task = shop.add.using(key="sum")
+        assert task.enqueue(1).return_value == 1
+        task.using(run_after=datetime(3000, 1, 1, tzinfo=UTC)).enqueue(2)
+
+    run_in(test.TestCase, check)
+    run_in(test.TestCase, check)

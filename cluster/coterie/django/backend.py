@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -19,16 +18,16 @@ from coterie.client.jobs import with_payloads
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.responses import JobView
-from coterie.client.rpc.result_ids import KEY_LENGTH, KeyedJob, job_in
+from coterie.client.rpc.result_ids import KeyedJob, job_in
 from coterie.client.sync.client import Client, Worker
-from coterie.django import compat, in_tests, outbox, results
-from coterie.django.calls import Call, put_request
+from coterie.django import compat, in_tests, keys, outbox, results
+from coterie.django.calls import Call, call_in, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
 from coterie.django.relay import Relay
-from coterie.django.task import Task
+from coterie.django.task import Task, key_of
 from coterie.django.worker import task_worker
-from coterie.errors import JobNotFound
+from coterie.errors import DuplicateKey, JobNotFound
 
 # How often `get_result` looks whether a task has left the outbox.
 OUTBOX_POLL_MS = 200
@@ -83,6 +82,8 @@ class CoterieBackend(compat.BaseTaskBackend):
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Write a task to the outbox, and return its `TaskResult`. Its job is put after the commit.
 
+        All tasks of a queue with one key have the same result id, and a duplicate is not an error.
+
         Raises:
             ImproperlyConfigured: the table of the outbox is missing.
             InvalidTask: workers would not find the task, or the name of its queue is invalid.
@@ -96,8 +97,9 @@ class CoterieBackend(compat.BaseTaskBackend):
             raise compat.InvalidTask(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
         if not is_tube_name(tube := config.tube(queue)):
             raise compat.InvalidTask(f"invalid name of a tube: {tube!r}; {TUBE_HINT}")
-        job = KeyedJob(tube, secrets.token_hex(KEY_LENGTH // 2))
-        call = Call(path, list(args), dict(kwargs), at, timezone.now())
+        job = keys.job_with(tube, key := key_of(task))
+        row_key = None if key is None else keys.new_row_key(job)
+        call = Call(path, list(args), dict(kwargs), at, timezone.now(), row=row_key)
         request = put_request(config, task, call, job)
         result = results.new_result(config, task, str(job), call)
         if self._is_isolated:
@@ -106,9 +108,10 @@ class CoterieBackend(compat.BaseTaskBackend):
         # An invalid option of the client must raise before the commit.
         client = self.client
         if self._uses_outbox:
-            outbox.add(self, job, request, result)
+            outbox.add(self, job, row_key, request, result)
         else:
-            request.decode(client.call(request))
+            with suppress(DuplicateKey):
+                request.decode(client.call(request))
             compat.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -144,6 +147,11 @@ class CoterieBackend(compat.BaseTaskBackend):
         """
         if self._is_isolated:
             return in_tests.cancel(str(result_id))
+        keyed = job_in(str(result_id))
+        waiting = self._in_outbox(keyed) if isinstance(keyed, KeyedJob) else None
+        # With a key, the cluster may have an older task under this id.
+        if waiting and call_in(waiting["body"]).key is not None:
+            raise compat.exceptions.TaskResultDoesNotExist(result_id)
         with suppress(JobNotFound):
             if job := self._job_of(str(result_id)):
                 # A cancel would replace the error of a failed task, which will not run anyway.
@@ -164,20 +172,29 @@ class CoterieBackend(compat.BaseTaskBackend):
     def _committed_result(self, result_id: str, wait_ms: int) -> Any:
         """Return the result of a task, or None. A row is deleted after its put, so read the outbox first."""
         until_ms, keyed = now_ms() + wait_ms, job_in(result_id)
-        if isinstance(keyed, KeyedJob) and self.config.queue_of(keyed.tube) is not None:
-            while self._uses_outbox and (request := outbox.find(self.config, keyed)):
-                if now_ms() >= until_ms:
-                    with suppress(LookupError):
-                        return results.outbox_result(self.config, keyed, request)
-                    return None
-                time.sleep(OUTBOX_POLL_MS / 1_000)
+        while isinstance(keyed, KeyedJob) and (request := self._in_outbox(keyed)):
+            if now_ms() >= until_ms:
+                with suppress(LookupError):
+                    return results.outbox_result(self.config, keyed, request)
+                return None
+            time.sleep(OUTBOX_POLL_MS / 1_000)
         with suppress(JobNotFound):
-            if job := self._job_of(result_id):
-                if (left_ms := until_ms - now_ms()) > 0:
-                    job = self.client.tube(job.tube).job(job.job, wait=left_ms / 1_000)
-                with suppress(LookupError, ValueError):
-                    return results.stored_result(self.config, job)
+            job = self._job_of(result_id)
+            while job and (left_ms := until_ms - now_ms()) > 0:
+                waited = self.client.tube(job.tube).job(job.job, wait=left_ms / 1_000)
+                # If the job was replaced in this time, its key and its result id belong to a newer job.
+                is_replaced = waited.state == "cancelled" or waited.key != job.key
+                job = self._job_of(result_id) if is_replaced else waited
+                if job and job.job == waited.job:
+                    break
+            with suppress(LookupError, ValueError):
+                return job and results.stored_result(self.config, job)
         return None
+
+    def _in_outbox(self, job: KeyedJob) -> dict[str, Any] | None:
+        """Return the body of the request for a task that is in the outbox."""
+        is_possible = self._uses_outbox and self.config.queue_of(job.tube) is not None
+        return outbox.find(self.config, job) if is_possible else None
 
     def _job_of(self, result_id: str) -> JobView | None:
         """Return the job of a result. The id may come from a URL, and name any job in the cluster."""

@@ -23,7 +23,9 @@ from coterie.client.rpc.requests import ApiRequest
 from coterie.client.rpc.responses import JobPut
 from coterie.client.rpc.result_ids import KeyedJob
 from coterie.django.compat import normalize_json
+from coterie.django.keys import job_with
 from coterie.django.options import Config
+from coterie.django.task import key_of, replaces
 
 # The death of a worker or a lost lock can count as a failure, and the task must run again even without RETRIES.
 WORKER_DEATHS_MAX = 25
@@ -38,6 +40,9 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
         task: the path of the function.
         fits_signature: the function accepted the arguments in the process that made the call. If it does
             not in a worker, that has another version of the function.
+        key: the key of the task, as given to `using`.
+        replace: likewise.
+        row: if the task has a key, the random key of its row in the outbox. It tells this job from others with the key.
     """
 
     task: str
@@ -46,6 +51,9 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     run_after: datetime | None = None
     enqueued_at: datetime | None = None
     fits_signature: bool = True
+    key: str | None = None
+    replace: bool = False
+    row: str | None = None
 
 
 def call_in(body: object) -> Call:
@@ -79,9 +87,13 @@ def job_for(config: Config, task: Any, call: Call) -> tuple[object, dict[str, An
     """
     if not is_printable_name(call.task):
         raise ValueError(f'the path "{call.task}" is too long; use at most {NAME_BYTES_MAX} bytes')
-    options = config.options_of(task.queue_name, task.module_path)
+    options, key = config.options_of(task.queue_name, task.module_path), key_of(task)
+    if replaces(task) and key is None:
+        raise ValueError("replace needs a key; write using(key=…, replace=True)")
     # The client converts subclasses of str, such as rendered templates; msgspec does not.
     body = msgspec.to_builtins(msgspec.structs.replace(call, args=[], kwargs={}))
+    if key is not None:
+        body |= {"key": key, "replace": replaces(task)}
     body |= {"args": normalize_json(call.args), "kwargs": normalize_json(call.kwargs)}
     try:
         arguments = bind(task, body["args"], body["kwargs"])
@@ -93,6 +105,7 @@ def job_for(config: Config, task: Any, call: Call) -> tuple[object, dict[str, An
         raise ValueError(f"the arguments are too deep; a job has at most {JSON_DEPTH_MAX} levels")
     return payload_of(body), {
         "name": task.module_path,
+        "key": None if key is None else job_with(config.tube(task.queue_name), key).key,
         "priority": -int(task.priority),
         "group": None if group is None else _group_name(str(group)),
         "ttr_ms": ms_of(options.ttr),
@@ -121,7 +134,8 @@ def put_request(config: Config, task: Any, call: Call, job: KeyedJob) -> ApiRequ
         at = at if at.tzinfo else timezone.make_aware(at)
         if not 0 <= at.timestamp() * 1_000 <= WALL_MS_MAX:
             raise ValueError(f"invalid run_after: {at}; expected a time between 1970 and 9999")
-    return operations.put_job(job.tube, body=body, key=job.key, at=at, **as_request(settings))
+    options = as_request(settings) | {"key": job.key, "replace": replaces(task) or None}
+    return operations.put_job(job.tube, body=body, at=at, **options)
 
 
 def depth_of(value: object) -> int:

@@ -5,12 +5,16 @@ Django's `ImmediateBackend` cannot do this: it does not wait for a commit, and i
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+import os
+import threading
+from dataclasses import dataclass, field, replace
 from datetime import UTC
 from functools import partial
+from itertools import count
 from typing import Any
 from weakref import WeakValueDictionary
 
+from django.core import mail
 from django.db import transaction
 from django.utils import timezone
 
@@ -18,12 +22,34 @@ from coterie.client.rpc.process_name import process_name
 from coterie.client.workers.decisions import Ended, Rules, decide, ended_by
 from coterie.django import results
 from coterie.django.compat import Status, exceptions, normalize_json, signals
+from coterie.django.task import key_of, replaces, survivor
 from coterie.django.worker import TaskContext, send_failure
 
-# Both are by result id. Django makes a backend for each thread, and a live server test has several threads.
+# Django makes a backend for each thread, and a live server test has several threads.
 _RESULTS: dict[str, Any] = {}
-# A rollback drops the callbacks of a task, and thereby removes the task from here.
-_UNCOMMITTED: WeakValueDictionary[str, _Uncommitted] = WeakValueDictionary()
+# By their number. A rollback drops the callbacks of a task, and thereby removes the task from here.
+_UNCOMMITTED: WeakValueDictionary[int, _Uncommitted] = WeakValueDictionary()
+_NUMBERS = count()
+
+
+class _CurrentTest:
+    """Notices the start of a test. Django has no signal for it, but gives each test a new `mail.outbox`."""
+
+    def __init__(self) -> None:
+        self._mailbox: object = None
+        self._name = ""
+
+    def is_new(self) -> bool:
+        """Return whether another test has started since the last call."""
+        mailbox = getattr(mail, "outbox", None)
+        # pytest-django can also keep the list. This variable ends with the phase of the test, such as " (setup)".
+        name = os.environ.get("PYTEST_CURRENT_TEST", "").rpartition(" ")[0]
+        is_new = mailbox is not self._mailbox or name != self._name
+        self._mailbox, self._name = mailbox, name
+        return is_new
+
+
+_TEST = _CurrentTest()
 
 
 @dataclass
@@ -33,20 +59,37 @@ class _Uncommitted:
     sender: type
     result: Any
     waits_for: set[str]
+    thread: int = field(default_factory=threading.get_ident)
+    is_dropped: bool = False
 
     def on_commit(self, database: str) -> None:
         """Start the task if this was the last commit."""
+        if self.waits_for == {database} and key_of(self.result.task) and not self.is_dropped:
+            self._drop_all_but_one()
         self.waits_for.remove(database)
         if not self.waits_for:
-            _start(self.sender, self.result)
+            _start(self.sender, self.result, is_dropped=self.is_dropped)
+
+    def _drop_all_but_one(self) -> None:
+        """Keep one of the tasks of this commit that have this task's key, as the outbox does."""
+        mine = self.result.id, self.thread, self.waits_for
+        tasks = [
+            each
+            for each in list(_UNCOMMITTED.values())
+            if (each.result.id, each.thread, each.waits_for) == mine
+        ]
+        kept = survivor(tasks, lambda each: replaces(each.result.task))
+        for each in tasks:
+            each.is_dropped = each is not kept
 
 
 def enqueue(sender: type, result: Any, transactions: set[str]) -> Any:
     """Run a task after the commits of these databases, or at once if there are none. Return its current result."""
+    _forget_earlier_tests()
     if not transactions:
         _start(sender, result)
         return _RESULTS[result.id]
-    task = _UNCOMMITTED[result.id] = _Uncommitted(sender, result, transactions)
+    task = _UNCOMMITTED[next(_NUMBERS)] = _Uncommitted(sender, result, transactions)
     for database in transactions:
         transaction.on_commit(partial(task.on_commit, database), database)
     return result
@@ -54,8 +97,10 @@ def enqueue(sender: type, result: Any, transactions: set[str]) -> Any:
 
 def get_result(result_id: str) -> Any:
     """Return the result of a task, or None."""
-    task = _UNCOMMITTED.get(result_id)
-    return _RESULTS.get(result_id, task and task.result)
+    for task in reversed(list(_UNCOMMITTED.values())):
+        if task.result.id == result_id and task.waits_for:
+            return task.result
+    return _RESULTS.get(result_id)
 
 
 def cancel(result_id: str) -> bool:
@@ -67,11 +112,22 @@ def cancel(result_id: str) -> bool:
     return bool(is_waiting)
 
 
-def _start(sender: type, result: Any) -> None:
-    """Store a task, and run it once. A task with `run_after` stays READY."""
-    _RESULTS[result.id] = result
+def _forget_earlier_tests() -> None:
+    """Free the keys of earlier tests, whose tasks with `run_after` would keep them for ever."""
+    if _TEST.is_new():
+        for id, result in list(_RESULTS.items()):
+            if key_of(result.task) is not None:
+                _RESULTS.pop(id, None)
+
+
+def _start(sender: type, result: Any, *, is_dropped: bool = False) -> None:
+    """Store a task and run it once, unless it is a duplicate. A task with `run_after` stays READY."""
+    other = _RESULTS.get(result.id)
+    is_new = not is_dropped and (other is None or other.is_finished or replaces(result.task))
+    if is_new:
+        _RESULTS[result.id] = result
     signals.task_enqueued.send(sender, task_result=result)
-    if result.task.run_after is None:
+    if is_new and result.task.run_after is None:
         _run(sender, result)
 
 
@@ -97,11 +153,17 @@ def _run(sender: type, result: Any) -> None:
         done = _update(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
         signals.task_finished.send(sender, task_result=results.with_value(done, ended.result))
     elif ended.error is not None:
-        failed = _RESULTS[result.id] = results.failed(result, ended.error)
+        failed = _store(result, results.failed(result, ended.error))
         send_failure(signals.task_finished.send, sender, failed, ended.error)
 
 
 def _update(result: Any, **changes: object) -> Any:
     """Store a changed copy of a result, and return it."""
-    _RESULTS[result.id] = changed = replace(result, **changes)
+    return _store(result, replace(result, **changes))
+
+
+def _store(result: Any, changed: Any) -> Any:
+    """Store the next state of a result, unless a newer task has replaced it. Return that state."""
+    if _RESULTS.get(result.id) is result:
+        _RESULTS[result.id] = changed
     return changed

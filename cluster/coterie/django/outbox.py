@@ -29,8 +29,10 @@ from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.result_ids import KeyedJob
+from coterie.django import keys
 from coterie.django.compat import signals
 from coterie.django.options import Config
+from coterie.django.task import survivor
 
 MIGRATE_HINT = 'run "manage.py migrate coterie", with "coterie.django" in INSTALLED_APPS'
 # Workers and `check` report a row of this age.
@@ -65,13 +67,19 @@ class _Thread(threading.local):
     """The tasks of a thread that wait for a commit. Only their callbacks, which a rollback drops, keep them alive.
 
     Attributes:
-        pending: the tasks for which no put was tried, by result id.
-        unwritten: by tube and group, the first one whose row is written after the commit.
+        pending: the tasks for which no put was tried, by the key of their row.
+        by_result: by result id, the newest of them.
+        unwritten: by tube and series, the first one whose row is written after the commit.
     """
 
     def __init__(self) -> None:
         self.pending: WeakValueDictionary[str, _Pending] = WeakValueDictionary()
-        self.unwritten: WeakValueDictionary[tuple[str, str], _Pending] = WeakValueDictionary()
+        self.by_result: WeakValueDictionary[str, _Pending] = WeakValueDictionary()
+        self.unwritten: WeakValueDictionary[Hashable, _Pending] = WeakValueDictionary()
+
+    def add(self, task: _Pending) -> None:
+        """Add a task."""
+        self.pending[task.row.key] = self.by_result[task.result.id] = task
 
 
 _THREAD = _Thread()
@@ -173,9 +181,10 @@ def find(config: Config, job: KeyedJob) -> dict[str, Any] | None:
     for position, database in enumerate(databases()):
         try:
             if has_table(database):
-                rows = rows_of(config, database).filter(tube=job.tube, key=job.key)
-                for row in rows.values_list(named=True):
-                    return request_in(row)
+                rows = rows_of(config, database).filter(keys.for_job(job)).values_list(named=True)
+                requests = map(request_in, sorted(rows, key=lambda row: row.id))
+                if found := [request for request in requests if request["key"] == job.key]:
+                    return survivor(found, lambda request: request.get("replace"))
         except Exception:
             # A second database may be unreachable, or forbidden in a test.
             if not position:
@@ -225,13 +234,13 @@ def open_transactions() -> set[str]:
 
 def uncommitted_result(config: Config, result_id: str) -> Any:
     """Return the result of a task that waits for a commit of this thread, or None."""
-    task = _THREAD.pending.get(result_id)
-    if task and task.result.backend == config.alias and open_transactions():
-        return task.result
+    task = _THREAD.by_result.get(result_id)
+    if task and task.row.key in _THREAD.pending and task.result.backend == config.alias:
+        return task.result if open_transactions() else None
     return None
 
 
-def add(backend: Any, job: KeyedJob, request: Request, result: Any) -> None:
+def add(backend: Any, job: KeyedJob, row_key: str | None, request: Request, result: Any) -> None:
     """Write a task to the outbox, and try to put its job after the commit.
 
     Raises:
@@ -243,28 +252,31 @@ def add(backend: Any, job: KeyedJob, request: Request, result: Any) -> None:
     row = _model().without_signals(
         backend=config.tube(config.alias),
         tube=job.tube,
-        group=(request.body or {}).get("group", ""),
-        key=job.key,
+        # Most tasks with a key have no group. This keeps their order under a worker of version 0.6.0 too.
+        group=(request.body or {}).get("group", job.key if row_key else ""),
+        key=row_key or job.key,
         request=msgspec.json.encode(request.body).decode(),
         created_at=Now(),
     )
     task = _Pending(backend, row, result)
     database, *others = transactions or allowed[:1]
-    # Its row must not be older than that of an earlier task of its group.
-    earlier = _THREAD.unwritten.get((row.tube, row.group)) if row.group and transactions else None
+    # Its row must not be older than that of an earlier task of its series.
+    series = [(row.tube, each) for each in keys.series_of(row)] if transactions else []
+    earlier = filter(None, map(_THREAD.unwritten.get, series))
     if (
         others
-        or (earlier and earlier.database is None)
+        or any(each.database is None for each in earlier)
         or database not in allowed
         or not has_table(database)
     ):
-        _THREAD.pending[result.id] = task
-        _THREAD.unwritten.setdefault((row.tube, row.group), task)
+        _THREAD.add(task)
+        for each in series:
+            _THREAD.unwritten.setdefault(each, task)
         _write_after_commits(task, transactions, allowed[0])
         return
     task.write(database)
     if transactions or connections[database].get_autocommit():
-        _THREAD.pending[result.id] = task
+        _THREAD.add(task)
         connections[database].on_commit(task.finish)
     else:
         # Without autocommit, Django does not report the commit. A worker will find the row.
@@ -291,11 +303,11 @@ class _Pending:
         if self.database is None or self.is_announced:
             return
         pending = _THREAD.pending
-        if self.result.id in pending:
+        if self.row.key in pending:
             by_table: defaultdict[tuple[Any, str], list[Any]] = defaultdict(list)
-            for id, task in list(pending.items()):
+            for key, task in list(pending.items()):
                 if task.database is not None:
-                    by_table[task.backend, task.database].append(pending.pop(id).row)
+                    by_table[task.backend, task.database].append(pending.pop(key).row)
             for (backend, database), rows in by_table.items():
                 backend.relay.put_new(database, rows)
         self.announce()

@@ -3,8 +3,8 @@
 The process that has enqueued a task tries this once, for a short time. Workers try it until it succeeds.
 
 A claim is a conditional UPDATE with an expiry, so no lock of the database is held during a put, and the rows of a
-dead process become free again. A group keeps its order, because a row is put only together with or after all
-older rows of its group, and because each batch is atomic.
+dead process become free again. The rows of a group or a key are a *series*. It keeps its order, because a row is
+put only together with or after all older rows of its series, and because each batch is atomic.
 """
 
 from __future__ import annotations
@@ -21,14 +21,18 @@ from django.db import Error, connections
 from django.db.models import F, Max, Q
 from django.db.models.functions import Now
 
+from coterie.client.jobs import with_payloads
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.requests import Request, Response
+from coterie.client.rpc.responses import JobView
 from coterie.client.sync.client import Client
-from coterie.django import outbox
+from coterie.django import keys, outbox
+from coterie.django.calls import call_in
 from coterie.django.options import Config
 from coterie.django.outbox import PAUSES
+from coterie.django.task import survivor
 from coterie.errors import CoterieError, Definite, DiskFull, DuplicateKey, MemoryFull, Refused
 
 # The timeouts of a put: after a commit, while a user waits for it, and in a worker.
@@ -47,7 +51,7 @@ INVALID_RETRY = timedelta(minutes=1)
 POLL = timedelta(seconds=1)
 LOG_PAUSE_MS = 60_000
 
-# The rows of one claim, without the older rows of their groups, of which it takes as many again.
+# The rows of one claim, without the older rows of their series, of which it takes as many again.
 ROWS_MAX = batches.COMMANDS_MAX
 # The rows that a worker reads at once. The query for them may scan the whole table.
 TURN_ROWS_MAX = 2_000
@@ -162,55 +166,65 @@ class Relay:
             LOG.error("%s", text)
 
     def _oldest_free(self, database: str, candidates: Any, tube: str) -> list[Any]:
-        """Return the oldest rows that are not claimed, and have no claimed row in their group."""
-        claimed = outbox.rows_of(self._config, database).filter(tube=tube, claimed_until__gt=Now())
-        free = candidates.filter(_is_free()).exclude(
-            group__in=claimed.exclude(group="").values("group")
-        )
-        oldest = free.order_by("id").values_list("id", "tube", "group", "key", named=True)
-        return list(oldest[:TURN_ROWS_MAX])
+        """Return the oldest rows that are not claimed, and need not wait for a claimed row of their series."""
+        rows = outbox.rows_of(self._config, database).filter(tube=tube)
+        is_claimed = Q(claimed_until__gt=Now())
+        in_claimed_group = Q(group__in=rows.filter(is_claimed).exclude(group="").values("group"))
+        free = candidates.filter(_is_free()).exclude(in_claimed_group).order_by("id")
+        oldest = list(free.values_list("id", "tube", "group", "key", named=True)[:TURN_ROWS_MAX])
+        if not any(map(keys.shared_part, oldest)):
+            return oldest
+        # The rows of one key can be in different groups.
+        waiting = rows.filter(is_claimed | in_claimed_group, keys.HAS_KEY)
+        blocked = keys.series_in(waiting.values_list("group", "key", named=True))
+        return [row for row in oldest if not _must_wait(row, blocked)]
 
     def _put(self, database: str, page: list[Any], timeout_ms: int) -> bool:
-        """Put some rows of one tube, and the older rows of their groups. Return whether any was free to be put.
+        """Put some rows of one tube, and the older rows of their series. Return whether any was free to be put.
 
         Raises:
             CoterieError: the tube accepts no jobs now, or the cluster is unreachable.
         """
         rows = outbox.rows_of(self._config, database)
         # Not the ids: after a rollback, SQLite gives them to other rows.
-        keys = [row.key for row in page]
-        if groups := {row.group for row in page} - {""}:
-            older = rows.filter(tube=page[0].tube, group__in=groups, id__lt=page[-1].id)
-            keys += older.exclude(key__in=keys).values_list("key", flat=True)[: ROWS_MAX + 1]
-            if len(keys) > len(page) + ROWS_MAX:
+        wanted = [row.key for row in page]
+        older = rows.filter(tube=page[0].tube, id__lt=page[-1].id)
+        # An older row of a key can have another group, whose older rows are then needed too.
+        found, searched = page, set[keys.Series]()
+        while series := keys.series_in(found) - searched:
+            searched |= series
+            more = older.filter(keys.in_series(series)).exclude(key__in=wanted)
+            found = list(more.values_list("group", "key", named=True)[: ROWS_MAX + 1])
+            wanted += [row.key for row in found]
+            if len(wanted) > len(page) + ROWS_MAX:
                 return False
-        return _Claim(rows.model.objects.using(database), keys, self._client, timeout_ms).put()
+        return _Claim(rows.model.objects.using(database), wanted, self._client, timeout_ms).put()
 
 
 class _Claim:
     """One attempt to put some rows of a tube. It claims those that are free."""
 
-    def __init__(self, table: Any, keys: list[str], client: Client, timeout_ms: int) -> None:
+    def __init__(self, table: Any, row_keys: list[str], client: Client, timeout_ms: int) -> None:
         self._client, self._timeout_ms = client, timeout_ms
         token, self._renewed_ms = secrets.token_hex(16), now_ms()
-        wanted = table.filter(key__in=keys)
+        wanted = table.filter(key__in=row_keys)
         wanted.filter(_is_free()).update(
             claim=token, claims=F("claims") + 1, claimed_until=Now() + CLAIM
         )
         self._token, self._claimed = token, wanted.filter(claim=token)
-        self._rows: list[Any] = []
-        self._groups_with_invalid_row: set[str] = set()
+        self._series_with_invalid_row: set[keys.Series] = set()
         # The ids of the claimed rows that were not sent or were refused, and of those that are in the cluster.
         self._unsent: set[int] = set()
         self._done: set[int] = set()
-        groups_of_others = set()
+        self._rows: list[Any] = []
+        held_by_others: set[keys.Series] = set()
         # With ORDER BY, PostgreSQL may scan a table that has grown since its last statistics.
         for row in sorted(wanted.values_list(named=True), key=lambda row: row.id):
             if row.claim != token:
-                groups_of_others.add(row.group)
+                held_by_others |= keys.series_of(row)
                 continue
             self._unsent.add(row.id)
-            if not (row.group and row.group in groups_of_others):
+            if not _must_wait(row, held_by_others):
                 self._rows.append(row)
 
     def put(self) -> bool:
@@ -219,7 +233,7 @@ class _Claim:
         A row whose put had no response stays claimed.
         """
         try:
-            rows = [row for row in self._rows if row.claims == 1 or not self._find(row)]
+            rows = self._one_for_each_key(self._not_in_cluster())
             for commands in batches.split([*map(_request_of, rows)]):
                 self._send(rows[: len(commands)])
                 del rows[: len(commands)]
@@ -238,18 +252,45 @@ class _Claim:
     def _release(self, ids: set[int], **changes: object) -> None:
         self._claimed.filter(id__in=ids).update(claim="", claims=F("claims") - 1, **changes)
 
+    def _not_in_cluster(self) -> list[Any]:
+        """Return the rows whose job no earlier claim has put."""
+        rows, keys_to_put = [], set()
+        for row in self._rows:
+            key = keys.shared_part(row) or row.key
+            # If an older row with its key is put now, that job could replace this row's job.
+            if row.claims == 1 or key in keys_to_put or not self._find(row):
+                rows.append(row)
+                keys_to_put.add(key)
+        return rows
+
     def _find(self, row: Any) -> bool:
         """Return whether an earlier claim has put the job. A put would not notice a job that has finished."""
-        request = operations.list_jobs(row.tube, key=row.key)
-        if request.decode(self._call(request)).jobs:
-            self._done.add(row.id)
+        request = operations.list_jobs(row.tube, key=outbox.request_in(row)["key"])
+        for job in request.decode(self._call(request)).jobs:
+            # If the task has a key, this can be the job of an earlier task.
+            if keys.shared_part(row) is None or _row_key_in(job) == row.key:
+                self._done.add(row.id)
         return row.id in self._done
+
+    def _one_for_each_key(self, rows: list[Any]) -> list[Any]:
+        """Delete the rows whose job would be a duplicate of another row's, or be replaced by it. Return the others.
+
+        The cluster shows only one job for a key. So after a lost response, `_find` would miss the other ones.
+        """
+        by_key: defaultdict[str, list[Any]] = defaultdict(list)
+        for row in rows:
+            by_key[keys.shared_part(row) or row.key].append(row)
+        kept = {survivor(each, _is_replacing).id for each in by_key.values()}
+        # This includes the rows that were found: once their job is replaced, they would be put again.
+        if needless := {row.id for row in self._rows} - kept:
+            outbox.delete(self._claimed.db, self._token, needless)
+            self._unsent -= needless
+            self._done -= needless
+        return [row for row in rows if row.id in kept]
 
     def _send(self, rows: list[Any]) -> None:
         """Put all rows or none. After a refusal, try each half, to find the row that has caused it."""
-        rows = [
-            row for row in rows if not (row.group and row.group in self._groups_with_invalid_row)
-        ]
+        rows = [row for row in rows if not _must_wait(row, self._series_with_invalid_row)]
         if not rows:
             return
         ids, request = {row.id for row in rows}, _request_of(rows[0])
@@ -268,7 +309,7 @@ class _Claim:
             elif isinstance(error, DuplicateKey):
                 self._done |= ids
             elif _is_invalid(error):
-                self._groups_with_invalid_row.add(rows[0].group)
+                self._series_with_invalid_row |= keys.series_of(rows[0])
                 self._unsent -= ids
                 self._release(ids, claimed_until=Now() + INVALID_RETRY, error=str(error))
                 _warn("invalid", f"row {rows[0].id} of the outbox is refused, and stays: {error}")
@@ -292,6 +333,25 @@ class _Claim:
 
 def _pages(rows: list[Any]) -> Iterator[list[Any]]:
     return (rows[start : start + ROWS_MAX] for start in range(0, len(rows), ROWS_MAX))
+
+
+def _must_wait(row: Any, blocked: set[keys.Series]) -> bool:
+    """Return whether a row is in a blocked series. If so, it blocks its other series too."""
+    series = keys.series_of(row)
+    if must_wait := not series.isdisjoint(blocked):
+        blocked |= series
+    return must_wait
+
+
+def _is_replacing(row: Any) -> bool:
+    return keys.shared_part(row) is not None and bool(outbox.request_in(row).get("replace"))
+
+
+def _row_key_in(job: JobView) -> str | None:
+    """Return the key of the row from which a job was put, if its task has a key."""
+    with suppress(ValueError):
+        return call_in(with_payloads(job).body).row
+    return None
 
 
 def _is_free() -> Any:

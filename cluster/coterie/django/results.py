@@ -28,6 +28,7 @@ from coterie.django.calls import JSON_DEPTH_MAX, Call, call_in, depth_of
 from coterie.django.compat import Status, base, tasks
 from coterie.django.discovery import HINT
 from coterie.django.options import Config
+from coterie.django.task import Task
 
 # A deeper result is compressed.
 DEPTH_MAX = JSON_DEPTH_MAX - 10
@@ -98,12 +99,13 @@ def _task_in(config: Config, tube: str, priority: int, call: Call) -> Any:
         raise LookupError(f'tube "{tube}" is not one of the QUEUES of the backend')
     if call.task not in config.tasks:
         raise LookupError(f"unknown task {call.task!r}; {HINT}")
-    return config.tasks[call.task].using(
+    task = config.tasks[call.task].using(
         priority=max(base.TASK_MIN_PRIORITY, min(-priority, base.TASK_MAX_PRIORITY)),
         queue_name=queue,
         run_after=call.run_after,
         backend=config.alias,
     )
+    return task.using(key=call.key, replace=call.replace) if isinstance(task, Task) else task
 
 
 def job_result(result: Any) -> object:
