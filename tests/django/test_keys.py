@@ -30,6 +30,13 @@ from tests.django.working import finished
 with_and_without_outbox = pytest.mark.parametrize("has_outbox", [True, False])
 
 
+@pytest.fixture(autouse=True)
+def without_garbage() -> Iterator[None]:
+    """End the threads of `async_to_sync`. The traceback of a refused put refers to their executors."""
+    yield
+    gc.collect()
+
+
 @pytest.fixture
 def unique(shop: Any) -> Any:
     return shop.add.using(key="sum/7")
@@ -65,8 +72,6 @@ def test_a_key_is_unique_until_its_task_has_finished(
         shop.add.using(key="sum/8").enqueue(3)
         unique.using(queue_name="mail").enqueue(4)
     assert async_to_sync(unique.aenqueue)(5).id == second.id == first.id
-    # The traceback of the refusal refers to an executor of asgiref, whose thread ends only with it.
-    gc.collect()
     assert (enqueued(), table().count()) == ([1, 3], 0)
     assert backend.client.tube("shop/mail").show().ready == 1
     assert finished(backend, second).return_value == 1

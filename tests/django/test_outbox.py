@@ -424,35 +424,6 @@ def test_a_transaction_in_a_replica_does_not_count(
         assert enqueued() == [1, 2]
 
 
-@pytest.mark.parametrize(
-    ("atomic_in", "mirror", "routers", "hint"),
-    [
-        (["default"], None, [], None),
-        (["other"], None, [], None),
-        (["default", "other"], "default", [], None),
-        (["default", "other"], None, [], "MIRROR"),
-        (["default"], None, [OnlyOther()], "allow_migrate"),
-    ],
-)
-def test_check_warns_if_no_request_has_the_row_in_its_transaction(
-    make: Any,
-    monkeypatch: pytest.MonkeyPatch,
-    atomic_in: list[str],
-    mirror: str | None,
-    routers: list[object],
-    hint: str | None,
-) -> None:
-    monkeypatch.setitem(connections.settings["other"]["TEST"], "MIRROR", mirror)
-    for name in atomic_in:
-        monkeypatch.setitem(connections.settings[name], "ATOMIC_REQUESTS", True)
-    with override_settings(DATABASE_ROUTERS=routers):
-        make()
-        found = [(one.id, hint in one.hint) for one in checks.run_checks()]
-        assert found == ([("coterie.W006", True)] if hint else [])
-        make(ENQUEUE_ON_COMMIT=False)
-        assert checks.run_checks() == []
-
-
 def test_a_missing_migration(shop: Any, make: Any, enqueued: Enqueued) -> None:
     with override_settings(DATABASE_ROUTERS=[OnlyLegacy()]):
         with atomic("legacy"):

@@ -20,7 +20,7 @@ from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.responses import JobView
 from coterie.client.rpc.result_ids import KeyedJob, job_in
 from coterie.client.sync.client import Client, Worker
-from coterie.django import compat, in_tests, keys, outbox, results
+from coterie.django import compat, in_tests, keys, outbox, results, transactions
 from coterie.django.calls import Call, call_in, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
@@ -70,7 +70,7 @@ class CoterieBackend(compat.BaseTaskBackend):
 
     @property
     def _uses_outbox(self) -> bool:
-        return self.config.options.enqueue_on_commit and not outbox.is_in_test_case()
+        return self.config.options.enqueue_on_commit and not transactions.is_in_test_case()
 
     @property
     def _is_isolated(self) -> bool:
@@ -103,12 +103,12 @@ class CoterieBackend(compat.BaseTaskBackend):
         request = put_request(config, task, call, job)
         result = results.new_result(config, task, str(job), call)
         if self._is_isolated:
-            transactions = outbox.open_transactions() if self._uses_outbox else set()
-            return in_tests.enqueue(type(self), result, transactions)
+            waits_for = transactions.open_transactions() if self._uses_outbox else set()
+            return in_tests.enqueue(type(self), result, waits_for)
         # An invalid option of the client must raise before the commit.
         client = self.client
         if self._uses_outbox:
-            outbox.add(self, job, row_key, request, result)
+            transactions.add(self, outbox.new_row(config, job, row_key, request), result)
         else:
             with suppress(DuplicateKey):
                 request.decode(client.call(request))
@@ -126,7 +126,7 @@ class CoterieBackend(compat.BaseTaskBackend):
         if self._is_isolated:
             if result := in_tests.get_result(str(result_id)):
                 return result
-        elif uncommitted := outbox.uncommitted_result(self.config, str(result_id)):
+        elif uncommitted := transactions.uncommitted_result(self.config, str(result_id)):
             return uncommitted
         elif result := self._committed_result(str(result_id), ms_of(wait, "wait")):
             return result

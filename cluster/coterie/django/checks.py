@@ -52,7 +52,6 @@ def check_backends(**_: object) -> list[Any]:
             try:
                 errors += _check(backend.config)
                 if backend.config.options.enqueue_on_commit:
-                    errors += _check_atomic_requests(backend.config)
                     errors += _check_tenant_apps(backend.config)
             except InvalidOption as error:
                 errors.append(_error(1, error.where, error.problem, error.hint))
@@ -87,28 +86,6 @@ def _check_table(config: Config, database: str) -> Iterator[Any]:
     elif stuck := outbox.describe_stuck(config, database):
         hint = "make sure that a worker is running, and read its log"
         yield checks.Warning(stuck, hint=hint, obj=where, id="coterie.W004")
-
-
-def _check_atomic_requests(config: Config) -> Iterator[Any]:
-    """Yield a warning if no request can write the row of a task inside its transaction."""
-    atomic = [
-        alias
-        for alias, database in connections.settings.items()
-        if database["ATOMIC_REQUESTS"] and not outbox.is_replica(alias)
-    ]
-    if len(atomic) > 1:
-        cause = "several databases"
-        hint = 'mark each replica with "TEST": {"MIRROR": "default"}; among the other databases, set ATOMIC_REQUESTS for only one'
-    elif atomic and not outbox.needs_table(atomic[0]):
-        cause = "a database without the table coterie_outbox"
-        hint = 'allow the app "coterie" in this database, in allow_migrate of your router'
-    else:
-        return
-    problem = (
-        f"ATOMIC_REQUESTS is set for {cause} ({', '.join(atomic)}), so the tasks of a request are "
-        "written after its commit, and are lost if its process dies at that moment"
-    )
-    yield checks.Warning(problem, hint=hint, obj=f'TASKS["{config.alias}"]', id="coterie.W006")
 
 
 def _check_tenant_apps(config: Config) -> Iterator[Any]:

@@ -1,44 +1,41 @@
 """The outbox: a table that keeps each task from its enqueue until its job is in the cluster.
 
-A task is a row in the caller's transaction, so it is committed or rolled back with the caller's data. After the
-commit, the same process puts the job and deletes the row. If it cannot, or dies, a worker does; see `relay.py`.
+A task is a row in the caller's transaction, so it is committed or rolled back with the caller's data; see
+`transactions.py`. After the commit, the same process puts the job and deletes the row. If it cannot, or dies, a
+worker does; see `relay.py`.
 
-One row cannot be part of two transactions. So if several databases have an open transaction, or the only one has no
-table, the row is written after the last commit. A transaction in a replica writes nothing, so it does not count.
+The rows must not send Django's model signals, because a receiver for all models may enqueue a task, whose row would
+send the next signal. So read them with `values_list`, and use the functions of this module to write them.
 """
 
 from __future__ import annotations
 
-import threading
-from bisect import insort
-from collections import defaultdict
-from collections.abc import Collection, Hashable
-from dataclasses import dataclass
+from collections.abc import Collection, Hashable, Iterator
 from datetime import timedelta
-from typing import Any
-from weakref import WeakValueDictionary
+from typing import Any, TypeVar
 
 import msgspec
 from django.apps import apps
-from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, router, transaction
 from django.db.models import Q
 from django.db.models.functions import Now
 
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.result_ids import KeyedJob
 from coterie.django import keys
-from coterie.django.compat import signals
 from coterie.django.options import Config
 from coterie.django.task import survivor
+
+T = TypeVar("T")
 
 MIGRATE_HINT = 'run "manage.py migrate coterie", with "coterie.django" in INSTALLED_APPS'
 # Workers and `check` report a row of this age.
 OLD = timedelta(minutes=1)
 # How long a process assumes that a second database still has no table, or is unreachable.
 NO_TABLE_MS = 60_000
+# Databases limit the parameters of a statement.
+_IDS_MAX = 500
 
 
 class Pauses:
@@ -61,32 +58,6 @@ class Pauses:
 
 PAUSES = Pauses()
 _WITH_TABLE: set[str] = set()
-
-
-class _Thread(threading.local):
-    """The tasks of a thread that wait for a commit. Only their callbacks, which a rollback drops, keep them alive.
-
-    Attributes:
-        pending: the tasks for which no put was tried, by the key of their row.
-        by_result: by result id, the newest of them.
-        unwritten: by tube and series, the first one whose row is written after the commit.
-    """
-
-    def __init__(self) -> None:
-        self.pending: WeakValueDictionary[str, _Pending] = WeakValueDictionary()
-        self.by_result: WeakValueDictionary[str, _Pending] = WeakValueDictionary()
-        self.unwritten: WeakValueDictionary[Hashable, _Pending] = WeakValueDictionary()
-
-    def add(self, task: _Pending) -> None:
-        """Add a task."""
-        self.pending[task.row.key] = self.by_result[task.result.id] = task
-
-
-_THREAD = _Thread()
-
-
-# The table. Its rows must not send Django's model signals, because a receiver for all models may enqueue a task,
-# whose row would send the next signal. So read them with `values_list`, and use the functions below to write them.
 
 
 def _model() -> Any:
@@ -158,7 +129,20 @@ def rows_of(config: Config, database: str) -> Any:
     return _model().objects.using(database).filter(backend=config.tube(config.alias))
 
 
-def _insert(database: str, row: Any) -> None:
+def new_row(config: Config, job: KeyedJob, row_key: str | None, request: Request) -> Any:
+    """Return the unsaved row for the put of a job. Only a task with a key has a `row_key`."""
+    return _model().without_signals(
+        backend=config.tube(config.alias),
+        tube=job.tube,
+        # Most tasks with a key have no group. This keeps their order under a worker of version 0.6.0 too.
+        group=(request.body or {}).get("group", job.key if row_key else ""),
+        key=row_key or job.key,
+        request=msgspec.json.encode(request.body).decode(),
+        created_at=Now(),
+    )
+
+
+def insert(database: str, row: Any) -> None:
     """Insert a row, and set its id."""
     table = _model().objects.using(database)
     # MySQL does not return the id. Read it before the commit, after which a worker could delete the row.
@@ -170,10 +154,23 @@ def _insert(database: str, row: Any) -> None:
 
 def delete(database: str, claim: str, ids: Collection[int]) -> None:
     """Delete rows by id, except those that another process has claimed since."""
-    places = ", ".join(["%s"] * len(ids))
-    query = f"DELETE FROM coterie_outbox WHERE claim = %s AND id IN ({places})"  # noqa: S608 - only placeholders
-    with connections[database].cursor() as cursor:
-        cursor.execute(query, [claim, *ids])
+    for page in pages(sorted(ids), _IDS_MAX):
+        places = ", ".join(["%s"] * len(page))
+        query = f"DELETE FROM coterie_outbox WHERE claim = %s AND id IN ({places})"  # noqa: S608 - only placeholders
+        with connections[database].cursor() as cursor:
+            cursor.execute(query, [claim, *page])
+
+
+def free(database: str, claim: str, ids: Collection[int]) -> None:
+    """End a claim that has put no job."""
+    claimed = _model().objects.using(database).filter(claim=claim)
+    for page in pages(sorted(ids), _IDS_MAX):
+        claimed.filter(id__in=page).update(claim="", claimed_until=None)
+
+
+def pages(items: list[T], size: int) -> Iterator[list[T]]:
+    """Split a list into parts of at most this size."""
+    return (items[start : start + size] for start in range(0, len(items), size))
 
 
 def find(config: Config, job: KeyedJob) -> dict[str, Any] | None:
@@ -207,146 +204,3 @@ def describe_stuck(config: Config, database: str) -> str | None:
         f'old or refused tasks in the table coterie_outbox of the database "{database}": {stuck.count()}, '
         f"such as row {row.id} ({request_in(row)['name']}): {row.error or 'not put within a minute'}"
     )
-
-
-# Transactions.
-
-
-def is_in_test_case() -> bool:
-    """Return whether a `TestCase` has an open transaction, which never commits."""
-    return any(
-        getattr(block, "_from_testcase", False)
-        for connection in connections.all(initialized_only=True)
-        for block in connection.atomic_blocks
-    )
-
-
-def open_transactions() -> set[str]:
-    """Return the databases that will commit at the end of an `atomic` block of this thread, without replicas."""
-    return {
-        connection.alias
-        for connection in connections.all(initialized_only=True)
-        if connection.in_atomic_block
-        and connection.commit_on_exit
-        and not is_replica(connection.alias)
-    }
-
-
-def uncommitted_result(config: Config, result_id: str) -> Any:
-    """Return the result of a task that waits for a commit of this thread, or None."""
-    task = _THREAD.by_result.get(result_id)
-    if task and task.row.key in _THREAD.pending and task.result.backend == config.alias:
-        return task.result if open_transactions() else None
-    return None
-
-
-def add(backend: Any, job: KeyedJob, row_key: str | None, request: Request, result: Any) -> None:
-    """Write a task to the outbox, and try to put its job after the commit.
-
-    Raises:
-        ImproperlyConfigured: the main database has no table.
-    """
-    config, allowed, transactions = backend.config, databases(), open_transactions()
-    if not (allowed and has_table(allowed[0])):
-        raise ImproperlyConfigured(f"the table coterie_outbox is missing; {MIGRATE_HINT}")
-    row = _model().without_signals(
-        backend=config.tube(config.alias),
-        tube=job.tube,
-        # Most tasks with a key have no group. This keeps their order under a worker of version 0.6.0 too.
-        group=(request.body or {}).get("group", job.key if row_key else ""),
-        key=row_key or job.key,
-        request=msgspec.json.encode(request.body).decode(),
-        created_at=Now(),
-    )
-    task = _Pending(backend, row, result)
-    database, *others = transactions or allowed[:1]
-    # Its row must not be older than that of an earlier task of its series.
-    series = [(row.tube, each) for each in keys.series_of(row)] if transactions else []
-    earlier = filter(None, map(_THREAD.unwritten.get, series))
-    if (
-        others
-        or any(each.database is None for each in earlier)
-        or database not in allowed
-        or not has_table(database)
-    ):
-        _THREAD.add(task)
-        for each in series:
-            _THREAD.unwritten.setdefault(each, task)
-        _write_after_commits(task, transactions, allowed[0])
-        return
-    task.write(database)
-    if transactions or connections[database].get_autocommit():
-        _THREAD.add(task)
-        connections[database].on_commit(task.finish)
-    else:
-        # Without autocommit, Django does not report the commit. A worker will find the row.
-        task.announce()
-
-
-@dataclass
-class _Pending:
-    """A task between its enqueue and the end of its callbacks. `database` is None until its row is written."""
-
-    backend: Any
-    row: Any
-    result: Any
-    database: str | None = None
-    is_announced: bool = False
-
-    def write(self, database: str) -> None:
-        """Insert the row."""
-        _insert(database, self.row)
-        self.database = database
-
-    def finish(self) -> None:
-        """Put the jobs of all written rows, so that the first callback of a commit puts them together."""
-        if self.database is None or self.is_announced:
-            return
-        pending = _THREAD.pending
-        if self.row.key in pending:
-            by_table: defaultdict[tuple[Any, str], list[Any]] = defaultdict(list)
-            for key, task in list(pending.items()):
-                if task.database is not None:
-                    by_table[task.backend, task.database].append(pending.pop(key).row)
-            for (backend, database), rows in by_table.items():
-                backend.relay.put_new(database, rows)
-        self.announce()
-
-    def announce(self) -> None:
-        """Send Django's signal. An error of a receiver must not make the caller enqueue the task again."""
-        self.is_announced = True
-        signals.task_enqueued.send_robust(type(self.backend), task_result=self.result)
-
-
-@dataclass
-class _Write:
-    """The callback that writes the row of a task if its database is the last one to commit."""
-
-    task: _Pending
-    committed: str
-    waits_for: set[str]
-    main: str
-
-    def __call__(self) -> None:
-        was_last = self.waits_for == {self.committed}
-        self.waits_for.discard(self.committed)
-        if not was_last:
-            return
-        result = self.task.result
-        try:
-            self.task.write(self.main)
-        except Exception:  # noqa: BLE001 - the caller's transaction is committed
-            # The arguments may be private, so they are not in the message.
-            extra = {"task_args": result.args, "task_kwargs": result.kwargs}
-            text = "cannot write %s (%s) to the outbox after its commit, so it is lost"
-            LOG.exception(text, result.task.module_path, result.id, extra=extra)
-
-
-def _write_after_commits(task: _Pending, transactions: set[str], main: str) -> None:
-    for database in transactions:
-        connection = connections[database]
-        connection.on_commit(_Write(task, database, transactions, main))
-        # Django skips all callbacks after one that raises, so the writes go before the other callbacks.
-        callbacks = connection.run_on_commit
-        insort(callbacks, callbacks.pop(), key=lambda entry: not isinstance(entry[1], _Write))
-        connection.on_commit(task.finish)

@@ -74,7 +74,7 @@ class Relay:
             if self._client in PAUSES:
                 return
             try:
-                for page in _pages(of_tube):
+                for page in outbox.pages(of_tube, ROWS_MAX):
                     self._put(database, page, ENQUEUE_TIMEOUT_MS)
             except Exception as error:  # noqa: BLE001 - the caller's transaction is committed
                 if not isinstance(error, _REFUSALS):
@@ -144,7 +144,7 @@ class Relay:
             free = self._oldest_free(database, rows.filter(tube=tube, id__lte=last), tube)
             has_progress = False
             try:
-                for page in _pages(free):
+                for page in outbox.pages(free, ROWS_MAX):
                     # If another worker is faster, leave the tube to it until the next pass.
                     if stop.is_set() or not self._put(database, page, WORKER_TIMEOUT_MS):
                         break
@@ -329,10 +329,6 @@ class _Claim:
             return self._client.call(request, timeout_ms=self._timeout_ms)
         except OSError as error:
             raise Definite(f"cannot read the access token: {error}") from error
-
-
-def _pages(rows: list[Any]) -> Iterator[list[Any]]:
-    return (rows[start : start + ROWS_MAX] for start in range(0, len(rows), ROWS_MAX))
 
 
 def _must_wait(row: Any, blocked: set[keys.Series]) -> bool:
