@@ -55,13 +55,13 @@ def scheduled_task(config: Config, schedule: ScheduleOptions) -> Any:
     return config.tasks[schedule.task].using(queue_name=schedule.queue, backend=config.alias)
 
 
-def schedule_for(config: Config, schedule: ScheduleOptions) -> dict[str, Any]:
-    """Return a declared schedule with the members of a `ScheduleSummary`.
+def schedule_for(config: Config, schedule: ScheduleOptions, task: Any = None) -> dict[str, Any]:
+    """Return a schedule with the members of a `ScheduleSummary`. By default, its task is the one that it names.
 
     Raises:
         TypeError, ValueError: an argument is not a JSON value.
     """
-    task = scheduled_task(config, schedule)
+    task = task or scheduled_task(config, schedule)
     body, settings = job_for(config, task, Call(schedule.task, schedule.args, schedule.kwargs))
     cron, zone = schedule.cron_and_zone()
     return {
