@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
@@ -22,6 +22,9 @@ allowed_endpoints: frozenset[str] | None = None
 if ALLOWED_VARIABLE in os.environ:
     allowed_endpoints = frozenset(os.environ[ALLOWED_VARIABLE].split(","))
 
+test_nodes: list[Callable[[], str]] = []
+"""In a test without a fixture, a function that starts a node and returns its URL; see `testing/shared_node.py`."""
+
 
 def check_allowed(urls: Iterable[str]) -> None:
     """Raise `Refused` if a test must not use one of these base URLs. Workers would retry other errors."""
@@ -30,9 +33,9 @@ def check_allowed(urls: Iterable[str]) -> None:
     for url in urls:
         if url not in allowed_endpoints:
             raise Refused(
-                f"{url} is not a test cluster, and a pytest fixture of Coterie is active; replace this client "
-                "and the objects that it has returned, as in monkeypatch.setattr(shop, 'client', coterie.client()), "
-                "or use coterie.testing.allow_endpoints",
+                f"{url} is not a test cluster, and a test is running; replace this client and the objects that it "
+                "has returned, as in monkeypatch.setattr(shop, 'client', coterie.client()), or under manage.py test "
+                "with default_task_backend.client; or use coterie.testing.allow_endpoints",
                 code="not_a_test_cluster",
                 status=400,
                 reason={},
@@ -46,7 +49,8 @@ def endpoints_and_tls(
     import ssl  # noqa: PLC0415 - few commands need it
 
     if endpoints is None:
-        text = os.environ.get("COTERIE_ENDPOINTS") or DEFAULT_ENDPOINTS
+        text = test_nodes[-1]() if test_nodes else os.environ.get("COTERIE_ENDPOINTS", "")
+        text = text or DEFAULT_ENDPOINTS
     else:
         text = endpoints if isinstance(endpoints, str) else ",".join(endpoints)
     ca, cert = os.environ.get("COTERIE_CA") or None, os.environ.get("COTERIE_CERT")
