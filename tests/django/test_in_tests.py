@@ -12,6 +12,7 @@ from django import test
 from django.db.transaction import atomic, on_commit
 
 from coterie.django.compat import exceptions, signals
+from coterie.testing import VirtualCluster
 from tests.django.test_transactions import rolled_back
 
 
@@ -168,3 +169,8 @@ def test_each_test_starts_with_free_keys(shop: Any) -> None:
 
     run_in(test.TestCase, check)
     run_in(test.TestCase, check)
+
+
+def test_the_client_is_that_of_an_active_fixture(backend: Any, coterie: VirtualCluster) -> None:
+    with backend.client.lock("orders"):
+        assert coterie.client().lock("orders").show().holders

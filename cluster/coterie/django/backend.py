@@ -13,14 +13,15 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 from django.utils.crypto import constant_time_compare
 
+from coterie.api.schedules import OverlapRule
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.jobs import with_payloads
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.responses import JobView
+from coterie.client.rpc.responses import JobView, ScheduleSummary
 from coterie.client.rpc.result_ids import KeyedJob, job_in
-from coterie.client.sync.client import Client, Worker
-from coterie.django import compat, in_tests, keys, outbox, results, transactions
+from coterie.client.sync.client import Client, Schedule, Worker
+from coterie.django import compat, in_tests, keys, outbox, results, schedules, transactions
 from coterie.django.calls import Call, call_in, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
@@ -55,17 +56,16 @@ class CoterieBackend(compat.BaseTaskBackend):
 
     @property
     def client(self) -> Client:
-        """The client for the cluster."""
+        """The client for the cluster, also for locks; do not close it. In tests, it uses a node for tests."""
         if self._is_isolated:
-            raise ImproperlyConfigured(
-                "tests do not use the cluster; to allow it, set the option CLUSTER_IN_TESTS"
-            )
+            return in_tests.client()
         options = self.config.options
         return _shared_client(options.endpoints, options.tls, options.token)
 
     @property
     def relay(self) -> Relay:
         """The relay, which moves tasks from the outbox to the cluster."""
+        self.require_cluster()
         return Relay(self.config, self.client)
 
     @property
@@ -89,14 +89,8 @@ class CoterieBackend(compat.BaseTaskBackend):
             InvalidTask: workers would not find the task, or the name of its queue is invalid.
             TypeError, ValueError: the cluster would refuse the arguments.
         """
-        self.validate_task(task)
         config, path, at = self.config, task.module_path, task.run_after
-        if path not in config.tasks:
-            raise compat.InvalidTask(f'workers cannot find the task "{path}"; {HINT}')
-        if not config.allows(queue := task.queue_name):
-            raise compat.InvalidTask(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
-        if not is_tube_name(tube := config.tube(queue)):
-            raise compat.InvalidTask(f"invalid name of a tube: {tube!r}; {TUBE_HINT}")
+        tube = self._checked_tube(task)
         job = keys.job_with(tube, key := key_of(task))
         row_key = None if key is None else keys.new_row_key(job)
         call = Call(path, list(args), dict(kwargs), at, timezone.now(), row=row_key)
@@ -161,13 +155,82 @@ class CoterieBackend(compat.BaseTaskBackend):
                 )
         raise compat.exceptions.TaskResultDoesNotExist(result_id)
 
+    def schedule(
+        self,
+        name: str,
+        task: Any,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        *,
+        cron: str | None = None,
+        every: Length | None = None,
+        time_zone: str | None = None,
+        overlap: OverlapRule = "skip",
+        jitter: Length = 0,
+    ) -> Schedule:
+        """Create a schedule, or replace its settings, and return it. Other backends do not have this.
+
+        It takes effect at once, also inside a transaction. A paused schedule stays paused, and `coterie_apply`
+        leaves it alone. The options are those of an entry of SCHEDULES.
+
+        Args:
+            name: its name among the schedules of this method.
+            task: the task, with the queue, the priority and the key of its runs.
+
+        Raises:
+            InvalidTask: workers would not find the task, or the name of its queue is invalid.
+            TypeError, ValueError: an option is invalid, or the arguments do not fit the task.
+            CoterieError: the cluster is unreachable, or has refused the schedule.
+        """
+        if not isinstance(task, compat.base.Task):
+            raise TypeError(f"invalid task: {task!r}; expected a function with the decorator @task")
+        self._checked_tube(task)
+        given = {
+            "args": args, "kwargs": kwargs or {}, "cron": cron, "every": every, "time_zone": time_zone,
+            "overlap": overlap, "jitter": jitter,
+        }  # fmt: skip
+        self.client.call(schedules.set_request(self.config, name, task, given))
+        return self.get_schedule(name)
+
+    def get_schedule(self, name: str) -> Schedule:
+        """Return a schedule that `schedule` has set, to `show`, `pause`, `resume`, `run` or `delete` it.
+
+        This sends no request. Its methods raise `ScheduleNotFound` if it does not exist.
+        """
+        return self.client.schedule(schedules.full_name(self.config, name))
+
+    def schedules(self) -> dict[str, ScheduleSummary]:
+        """Return the schedules that `schedule` has set, by name."""
+        prefix = schedules.prefix_of(self.config)
+        return {each.name.removeprefix(prefix): each for each in self.client.schedules(prefix)}
+
+    def require_cluster(self) -> None:
+        """Raise `ImproperlyConfigured` in a test that runs its tasks itself, without the cluster."""
+        if self._is_isolated:
+            raise ImproperlyConfigured(
+                "tests do not use the cluster; to allow it, set the option CLUSTER_IN_TESTS"
+            )
+
     def worker(self, queues: Sequence[str], concurrency: int = 1) -> Worker:
         """Return a worker that runs the tasks of some queues in threads.
 
         Raises:
             ValueError: a queue is not one of QUEUES.
         """
+        self.require_cluster()
         return task_worker(self.config, self.client, type(self), queues, concurrency)
+
+    def _checked_tube(self, task: Any) -> str:
+        """Return the tube of a task, or raise `InvalidTask` if no worker could run the task."""
+        self.validate_task(task)
+        config = self.config
+        if task.module_path not in config.tasks:
+            raise compat.InvalidTask(f'workers cannot find the task "{task.module_path}"; {HINT}')
+        if not config.allows(queue := task.queue_name):
+            raise compat.InvalidTask(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
+        if not is_tube_name(tube := config.tube(queue)):
+            raise compat.InvalidTask(f"invalid name of a tube: {tube!r}; {TUBE_HINT}")
+        return tube
 
     def _committed_result(self, result_id: str, wait_ms: int) -> Any:
         """Return the result of a task, or None. A row is deleted after its put, so read the outbox first."""

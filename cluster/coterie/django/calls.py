@@ -118,6 +118,15 @@ def job_for(config: Config, task: Any, call: Call) -> tuple[object, dict[str, An
     }
 
 
+def check_size(body: object) -> None:
+    """Raise `ValueError` if the body of a job is too large."""
+    if (size := len(msgspec.json.encode(body))) > HTTP_BODY_BYTES_MAX:
+        raise ValueError(
+            f"the arguments are too large: the job has {size} bytes, and at most "
+            f"{HTTP_BODY_BYTES_MAX} fit; store them elsewhere, and pass their key"
+        )
+
+
 def put_request(config: Config, task: Any, call: Call, job: KeyedJob) -> ApiRequest[JobPut]:
     """Return the request that puts the job for a call.
 
@@ -125,11 +134,7 @@ def put_request(config: Config, task: Any, call: Call, job: KeyedJob) -> ApiRequ
         TypeError, ValueError: the cluster would refuse it, and it would stay in the outbox.
     """
     body, settings = job_for(config, task, call)
-    if (size := len(msgspec.json.encode(body))) > HTTP_BODY_BYTES_MAX:
-        raise ValueError(
-            f"the arguments are too large: the job has {size} bytes, and at most "
-            f"{HTTP_BODY_BYTES_MAX} fit; store them elsewhere, and pass their key"
-        )
+    check_size(body)
     if (at := call.run_after) is not None:
         at = at if at.tzinfo else timezone.make_aware(at)
         if not 0 <= at.timestamp() * 1_000 <= WALL_MS_MAX:

@@ -19,11 +19,13 @@ from django.db import transaction
 from django.utils import timezone
 
 from coterie.client.rpc.process_name import process_name
+from coterie.client.sync.client import Client
 from coterie.client.workers.decisions import Ended, Rules, decide, ended_by
 from coterie.django import results
 from coterie.django.compat import Status, exceptions, normalize_json, signals
 from coterie.django.task import key_of, replaces, survivor
 from coterie.django.worker import TaskContext, send_failure
+from coterie.testing import shared_node
 
 # Django makes a backend for each thread, and a live server test has several threads.
 _RESULTS: dict[str, Any] = {}
@@ -95,6 +97,12 @@ def enqueue(sender: type, result: Any, transactions: set[str]) -> Any:
     return result
 
 
+def client() -> Client:
+    """Return a client for the cluster of the test."""
+    _forget_earlier_tests()
+    return shared_node.client()
+
+
 def get_result(result_id: str) -> Any:
     """Return the result of a task, or None."""
     for task in reversed(list(_UNCOMMITTED.values())):
@@ -113,8 +121,9 @@ def cancel(result_id: str) -> bool:
 
 
 def _forget_earlier_tests() -> None:
-    """Free the keys of earlier tests, whose tasks with `run_after` would keep them for ever."""
+    """Delete the schedules of earlier tests, and free the keys that their tasks with `run_after` still have."""
     if _TEST.is_new():
+        shared_node.delete_schedules()
         for id, result in list(_RESULTS.items()):
             if key_of(result.task) is not None:
                 _RESULTS.pop(id, None)
@@ -128,7 +137,8 @@ def _start(sender: type, result: Any, *, is_dropped: bool = False) -> None:
         _RESULTS[result.id] = result
     signals.task_enqueued.send(sender, task_result=result)
     if is_new and result.task.run_after is None:
-        _run(sender, result)
+        with shared_node.isolated_block():
+            _run(sender, result)
 
 
 def _run(sender: type, result: Any) -> None:

@@ -1,6 +1,6 @@
 """Tools for testing programs that use Coterie, and a pytest plugin.
 
-Production code does not import this package. Only `plugin.py` imports pytest. Names are imported
+Only tests use this package, also through the backend for Django. Only `plugin.py` imports pytest. Names are imported
 when they are first used.
 
     from coterie.testing import ProcessCluster, VirtualCluster

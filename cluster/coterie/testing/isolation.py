@@ -70,6 +70,11 @@ def isolated(*defaults: str) -> Iterator[None]:
         _update_allowed()
 
 
+def has_fixture() -> bool:
+    """Return whether a fixture provides the cluster for new clients."""
+    return any(_isolations)
+
+
 def _remove_variables() -> dict[str, str]:
     return {name: os.environ.pop(name) for name in _VARIABLES if name in os.environ}
 

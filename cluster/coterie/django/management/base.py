@@ -28,6 +28,7 @@ class BackendCommand(BaseCommand):
             raise CommandError(
                 f'TASKS["{alias}"] is missing or has another BACKEND; use "coterie.django.CoterieBackend"'
             )
+        backend.require_cluster()
         try:
             self.handle_backend(backend, options)
         except (CoterieError, ValueError) as error:
