@@ -40,7 +40,7 @@ LONG = re.compile(
         | client/workers/test_signals
         | dashboard/test_(browser|files|overview)
         | deploy/test_(cut|dockerfile|kubernetes|release|workflows)
-        | django/test_(claims|maintenance_tasks|tenants|wagtail)
+        | django/test_(claims|maintenance_tasks|mysql|new_python|old_workers|tenants|wagtail)
         | docs/test_site
         | fronts/test_(beanstalkd_differential|goyaad_go)
         | gateway/openapi/test_openapi_fuzz

@@ -11,7 +11,9 @@ class OutboxTask(models.Model):
 
     Attributes:
         backend: the PREFIX and the alias of its backend.
-        group: the group of its job; empty if it has none.
+        group: the rows with one value keep their order. It is from the group of the job, or else from the key of the
+            task; empty if it has neither.
+        key: a unique, random key; see `keys.py`.
         request: the body of the request that puts its job, as JSON.
         claim: the random token of the last claim.
         claims: the number of claims that may have put the job, including the current one.

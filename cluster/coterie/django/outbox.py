@@ -10,7 +10,10 @@ send the next signal. So read them with `values_list`, and use the functions of 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Hashable, Iterator
+import json
+import re
+from collections.abc import Callable, Collection, Hashable, Iterator
+from contextlib import nullcontext
 from datetime import timedelta
 from typing import Any, TypeVar
 
@@ -20,6 +23,7 @@ from django.db import connections, router, transaction
 from django.db.models import Q
 from django.db.models.functions import Now
 
+from coterie.api.limits import NAME_BYTES_MAX
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.result_ids import KeyedJob
@@ -131,15 +135,21 @@ def rows_of(config: Config, database: str) -> Any:
 
 def new_row(config: Config, job: KeyedJob, row_key: str | None, request: Request) -> Any:
     """Return the unsaved row for the put of a job. Only a task with a key has a `row_key`."""
+    # Most tasks with a key have no group. This keeps their order under a worker of version 0.6.0 too.
+    group = (request.body or {}).get("group", job.key if row_key else "")
     return _model().without_signals(
         backend=config.tube(config.alias),
         tube=job.tube,
-        # Most tasks with a key have no group. This keeps their order under a worker of version 0.6.0 too.
-        group=(request.body or {}).get("group", job.key if row_key else ""),
+        group=storable(group)[:NAME_BYTES_MAX],
         key=row_key or job.key,
-        request=msgspec.json.encode(request.body).decode(),
+        request=storable(msgspec.json.encode(request.body).decode()),
         created_at=Now(),
     )
+
+
+def storable(text: str) -> str:
+    """Return a text with the escapes of JSON for each character that MySQL's utf8mb3 lacks, such as an emoji."""
+    return re.sub("[\U00010000-\U0010ffff]", lambda found: json.dumps(found[0]).strip('"'), text)
 
 
 def insert(database: str, row: Any) -> None:
@@ -154,18 +164,35 @@ def insert(database: str, row: Any) -> None:
 
 def delete(database: str, claim: str, ids: Collection[int]) -> None:
     """Delete rows by id, except those that another process has claimed since."""
+    table = "FROM coterie_outbox"
+    if connections[database].vendor == "mysql":
+        # MySQL would scan a small table, and wait for the new rows of each open transaction.
+        table = f"coterie_outbox {table} FORCE INDEX (PRIMARY)"
     for page in pages(sorted(ids), _IDS_MAX):
         places = ", ".join(["%s"] * len(page))
-        query = f"DELETE FROM coterie_outbox WHERE claim = %s AND id IN ({places})"  # noqa: S608 - only placeholders
+        query = f"DELETE {table} WHERE claim = %s AND id IN ({places})"  # noqa: S608 - only placeholders
         with connections[database].cursor() as cursor:
             cursor.execute(query, [claim, *page])
+
+
+def update(rows: Any, **changes: object) -> int:
+    """Change the rows of a `QuerySet` that selects them by id or by key, and return their number."""
+
+    def force_index(execute: Callable[..., object], query: str, *more: object) -> object:
+        # With REPEATABLE READ, an UPDATE would wait like a DELETE. Django cannot write this hint.
+        hinted = query.replace(" SET ", " FORCE INDEX (PRIMARY, coterie_outbox_key) SET ", 1)
+        return execute(hinted if query.startswith("UPDATE") else query, *more)
+
+    connection = connections[rows.db]
+    with connection.execute_wrapper(force_index) if connection.vendor == "mysql" else nullcontext():
+        return int(rows.update(**changes))
 
 
 def free(database: str, claim: str, ids: Collection[int]) -> None:
     """End a claim that has put no job."""
     claimed = _model().objects.using(database).filter(claim=claim)
     for page in pages(sorted(ids), _IDS_MAX):
-        claimed.filter(id__in=page).update(claim="", claimed_until=None)
+        update(claimed.filter(id__in=page), claim="", claimed_until=None)
 
 
 def pages(items: list[T], size: int) -> Iterator[list[T]]:

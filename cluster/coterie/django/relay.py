@@ -208,9 +208,8 @@ class _Claim:
         self._client, self._timeout_ms = client, timeout_ms
         token, self._renewed_ms = secrets.token_hex(16), now_ms()
         wanted = table.filter(key__in=row_keys)
-        wanted.filter(_is_free()).update(
-            claim=token, claims=F("claims") + 1, claimed_until=Now() + CLAIM
-        )
+        free = wanted.filter(_is_free())
+        outbox.update(free, claim=token, claims=F("claims") + 1, claimed_until=Now() + CLAIM)
         self._token, self._claimed = token, wanted.filter(claim=token)
         self._series_with_invalid_row: set[keys.Series] = set()
         # The ids of the claimed rows that were not sent or were refused, and of those that are in the cluster.
@@ -238,7 +237,9 @@ class _Claim:
                 self._send(rows[: len(commands)])
                 del rows[: len(commands)]
         except CoterieError as error:
-            self._end({"error": str(error)} if isinstance(error, _REFUSALS) else {})
+            self._end(
+                {"error": outbox.storable(str(error))} if isinstance(error, _REFUSALS) else {}
+            )
             raise
         self._end({})
         return bool(self._rows)
@@ -250,7 +251,7 @@ class _Claim:
             self._release(unsent, claimed_until=None, **changes)
 
     def _release(self, ids: set[int], **changes: object) -> None:
-        self._claimed.filter(id__in=ids).update(claim="", claims=F("claims") - 1, **changes)
+        outbox.update(self._claimed.filter(id__in=ids), claim="", claims=F("claims") - 1, **changes)
 
     def _not_in_cluster(self) -> list[Any]:
         """Return the rows whose job no earlier claim has put."""
@@ -311,7 +312,8 @@ class _Claim:
             elif _is_invalid(error):
                 self._series_with_invalid_row |= keys.series_of(rows[0])
                 self._unsent -= ids
-                self._release(ids, claimed_until=Now() + INVALID_RETRY, error=str(error))
+                text = outbox.storable(str(error))
+                self._release(ids, claimed_until=Now() + INVALID_RETRY, error=text)
                 _warn("invalid", f"row {rows[0].id} of the outbox is refused, and stays: {error}")
             else:
                 raise
@@ -321,8 +323,8 @@ class _Claim:
     def _call(self, request: Request) -> Response:
         """Send a request while the claim is valid."""
         if (now := now_ms()) - self._renewed_ms > RENEW_MS:
-            renewed = self._claimed.filter(id__in=self._unsent).update(claimed_until=Now() + CLAIM)
-            if renewed < len(self._unsent):
+            unsent = self._claimed.filter(id__in=self._unsent)
+            if outbox.update(unsent, claimed_until=Now() + CLAIM) < len(self._unsent):
                 raise Definite("the claim has expired, and another process has taken the rows")
             self._renewed_ms = now
         try:

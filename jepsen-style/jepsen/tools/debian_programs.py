@@ -2,7 +2,7 @@
 """Find or download programs that tests compare with or use, such as beanstalkd, Chromium and nginx.
 
 They are taken from packages of Debian and Ubuntu, which needs no root. Without a program, its tests
-are skipped; with CI=true, they fail.
+are skipped; with CI=true, they fail. A few that Debian lacks come from conda-forge, if micromamba is installed.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ PACKAGES = {
     "haproxy": "haproxy",
     "pg_ctl": "postgresql",
 }
+CONDA_PACKAGES = {"mysqld": "mysql-server", "python3.14": "python=3.14"}
 
 # Starts Chromium with the libraries and fonts that were unpacked beside it.
 CHROMIUM = """#!/bin/sh
@@ -87,6 +88,8 @@ def prepare(program: str) -> Path | None:
     """Find or download a program."""
     if (path := find(program)) is not None:
         return path
+    if program in CONDA_PACKAGES:
+        return _from_conda_forge(program)
     if shutil.which("apt-get") is None or shutil.which("dpkg") is None:
         return None
     package = PACKAGES[program]
@@ -126,9 +129,22 @@ def prepare(program: str) -> Path | None:
     return find(program)
 
 
+def _from_conda_forge(program: str) -> Path | None:
+    if shutil.which("micromamba") is None:
+        return None
+    root, target = TOOLS / program, TOOLS / "bin" / program
+    create = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(root)]
+    create += ["--override-channels", "--channel", "conda-forge", CONDA_PACKAGES[program]]
+    if subprocess.run(create, timeout=600, check=False).returncode == 0:
+        target.parent.mkdir(exist_ok=True)
+        target.unlink(missing_ok=True)
+        target.symlink_to(Path("..", program, "bin", program))
+    return find(program)
+
+
 def main() -> None:
     """Prepare all programs, and print their paths."""
-    for program in PACKAGES:
+    for program in (*PACKAGES, *CONDA_PACKAGES):
         path = prepare(program)
         print(f"{program}: {path or 'NOT FOUND. Its tests are skipped: install it.'}")
 
