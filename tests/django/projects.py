@@ -10,6 +10,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 
+def django6_python(python: str | Path, folder: Path) -> Path:
+    """Make an environment with Coterie and `requirements/django6.lock`, and return its interpreter."""
+    install = ["make", f"VENV={folder}", f"PYTHON={python}", folder / ".django6"]
+    subprocess.run(install, cwd=Path(__file__).parents[2], check=True)
+    return folder / "bin/python"
+
+
 class Project:
     def __init__(
         self, folder: Path, settings: str, urls: Sequence[str], python: str | Path = sys.executable

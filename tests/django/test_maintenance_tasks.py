@@ -10,10 +10,9 @@ from pathlib import Path
 import pytest
 
 from coterie.testing import ProcessCluster
-from tests.django.projects import Project
+from tests.django.projects import Project, django6_python
 from tests.django.working import until
 
-ROOT = Path(__file__).parents[2]
 SETTINGS = """
 INSTALLED_APPS += ["maintenance_tasks", "coterie.django", "blog"]
 TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend", "OPTIONS": {"PREFIX": "mysite/"}}}
@@ -52,10 +51,7 @@ def python(tmp_path: Path) -> Path:
     is_new = "import sys; sys.exit(sys.version_info < (3, 12))"
     for name in (sys.executable, "python3.14", "python3.13", "python3.12"):
         if shutil.which(name) and not subprocess.call([name, "-c", is_new]):
-            environment = tmp_path / "env"
-            install = ["make", f"VENV={environment}", f"PYTHON={name}", environment / ".django6"]
-            subprocess.run(install, cwd=ROOT, check=True)
-            return environment / "bin/python"
+            return django6_python(name, tmp_path / "env")
     pytest.skip("Django 6 needs Python 3.12 or newer")
 
 
