@@ -52,8 +52,9 @@ def commit_ten(databases, has_keys):
 def commit_beside_an_open_transaction():
     with transaction.atomic(), ThreadPoolExecutor() as threads:
         book.enqueue("open")
-        for arguments in (["default"], False), (["default"], True), (["other", "default"], False):
-            threads.submit(commit_ten, *arguments).result()
+        for databases in (["default"], ["default", "other"], ["other", "default"]):
+            for has_keys in (False, True):
+                threads.submit(commit_ten, databases, has_keys).result()
         transaction.set_rollback(True)
 
 def enqueue_emoji(text):
@@ -120,7 +121,7 @@ def test_a_commit_does_not_wait_for_another_transaction(
 ) -> None:
     run(project, "commit_beside_an_open_transaction()")
     assert query(socket, "SELECT id FROM shop.coterie_outbox") == []
-    assert coterie.client().tube("shop/default").show().ready == 30
+    assert coterie.client().tube("shop/default").show().ready == 40
 
 
 def test_an_emoji_passes_through_the_table(

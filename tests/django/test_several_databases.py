@@ -84,7 +84,7 @@ def test_a_death_between_the_commits_drops_the_task(shop: Any, make: Any, databa
 def test_a_worker_does_not_put_a_task_during_its_last_commit(
     shop: Any, make: Any, enqueued: Enqueued, databases: str
 ) -> None:
-    backend, last = make(), connections[databases.split()[0]]
+    backend, last = make(), connections[databases.split(maxsplit=1)[0]]
     commit, seen = last._commit, []
 
     def let_a_worker_pass() -> None:
@@ -115,7 +115,7 @@ def test_a_last_commit_that_fails_drops_the_task(
     with (  # noqa: PT012 - the commit raises
         pytest.raises(IntegrityError),
         nested(databases.split()),
-        connections[databases.split()[0]].cursor() as cursor,
+        connections[databases.split(maxsplit=1)[0]].cursor() as cursor,
     ):
         cursor.execute(
             "CREATE TABLE part (id int UNIQUE, whole int REFERENCES part (id) DEFERRABLE INITIALLY DEFERRED)"

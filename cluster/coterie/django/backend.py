@@ -22,7 +22,7 @@ from coterie.client.rpc.responses import JobView, ScheduleSummary
 from coterie.client.rpc.result_ids import KeyedJob, job_in
 from coterie.client.sync.client import Client, Schedule, Worker
 from coterie.django import compat, in_tests, keys, outbox, results, schedules, transactions
-from coterie.django.calls import Call, call_in, put_request
+from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
 from coterie.django.relay import Relay
@@ -141,13 +141,8 @@ class CoterieBackend(compat.BaseTaskBackend):
         """
         if self._is_isolated:
             return in_tests.cancel(str(result_id))
-        keyed = job_in(str(result_id))
-        waiting = self._in_outbox(keyed) if isinstance(keyed, KeyedJob) else None
-        # With a key, the cluster may have an older task under this id.
-        if waiting and call_in(waiting["body"]).key is not None:
-            raise compat.exceptions.TaskResultDoesNotExist(result_id)
         with suppress(JobNotFound):
-            if job := self._job_of(str(result_id)):
+            if (job := self._job_of(str(result_id))) and not self._has_successor(job):
                 # A cancel would replace the error of a failed task, which will not run anyway.
                 has_finished = job.state == "failed"
                 return not has_finished and self.client.tube(job.tube).cancel(
@@ -253,6 +248,12 @@ class CoterieBackend(compat.BaseTaskBackend):
             with suppress(LookupError, ValueError):
                 return job and results.stored_result(self.config, job)
         return None
+
+    def _has_successor(self, job: JobView) -> bool:
+        """Return whether the outbox has a newer task with the key of a job, and thereby with its result id."""
+        if job.key is None or not (isinstance(job.body, dict) and "key" in job.body):
+            return False
+        return self._in_outbox(KeyedJob(job.tube, job.key)) is not None
 
     def _in_outbox(self, job: KeyedJob) -> dict[str, Any] | None:
         """Return the body of the request for a task that is in the outbox."""

@@ -131,8 +131,8 @@ def _forget_earlier_tests() -> None:
 
 def _start(sender: type, result: Any, *, is_dropped: bool = False) -> None:
     """Store a task and run it once, unless it is a duplicate. A task with `run_after` stays READY."""
-    other = _RESULTS.get(result.id)
-    is_new = not is_dropped and (other is None or other.is_finished or replaces(result.task))
+    is_key_taken = result.id in _RESULTS and not _RESULTS[result.id].is_finished
+    is_new = not is_dropped and (replaces(result.task) or not is_key_taken)
     if is_new:
         _RESULTS[result.id] = result
     signals.task_enqueued.send(sender, task_result=result)
@@ -174,6 +174,6 @@ def _update(result: Any, **changes: object) -> Any:
 
 def _store(result: Any, changed: Any) -> Any:
     """Store the next state of a result, unless a newer task has replaced it. Return that state."""
-    if _RESULTS.get(result.id) is result:
-        _RESULTS[result.id] = changed
+    if _RESULTS.get(changed.id) is result:
+        _RESULTS[changed.id] = changed
     return changed

@@ -136,7 +136,7 @@ def rows_of(config: Config, database: str) -> Any:
 def new_row(config: Config, job: KeyedJob, row_key: str | None, request: Request) -> Any:
     """Return the unsaved row for the put of a job. Only a task with a key has a `row_key`."""
     # Most tasks with a key have no group. This keeps their order under a worker of version 0.6.0 too.
-    group = (request.body or {}).get("group", job.key if row_key else "")
+    group = str((request.body or {}).get("group", job.key if row_key else ""))
     return _model().without_signals(
         backend=config.tube(config.alias),
         tube=job.tube,
@@ -170,7 +170,7 @@ def delete(database: str, claim: str, ids: Collection[int]) -> None:
         table = f"coterie_outbox {table} FORCE INDEX (PRIMARY)"
     for page in pages(sorted(ids), _IDS_MAX):
         places = ", ".join(["%s"] * len(page))
-        query = f"DELETE {table} WHERE claim = %s AND id IN ({places})"  # noqa: S608 - only placeholders
+        query = f"DELETE {table} WHERE claim = %s AND id IN ({places})"
         with connections[database].cursor() as cursor:
             cursor.execute(query, [claim, *page])
 

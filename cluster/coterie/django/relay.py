@@ -21,12 +21,11 @@ from django.db import Error, connections
 from django.db.models import F, Max, Q
 from django.db.models.functions import Now
 
-from coterie.client.jobs import with_payloads
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.payloads import payload_in
 from coterie.client.rpc.requests import Request, Response
-from coterie.client.rpc.responses import JobView
 from coterie.client.sync.client import Client
 from coterie.django import keys, outbox
 from coterie.django.calls import call_in
@@ -269,7 +268,7 @@ class _Claim:
         request = operations.list_jobs(row.tube, key=outbox.request_in(row)["key"])
         for job in request.decode(self._call(request)).jobs:
             # If the task has a key, this can be the job of an earlier task.
-            if keys.shared_part(row) is None or _row_key_in(job) == row.key:
+            if keys.shared_part(row) is None or _row_key_in(payload_in(job.body)) == row.key:
                 self._done.add(row.id)
         return row.id in self._done
 
@@ -345,10 +344,10 @@ def _is_replacing(row: Any) -> bool:
     return keys.shared_part(row) is not None and bool(outbox.request_in(row).get("replace"))
 
 
-def _row_key_in(job: JobView) -> str | None:
+def _row_key_in(body: object) -> str | None:
     """Return the key of the row from which a job was put, if its task has a key."""
     with suppress(ValueError):
-        return call_in(with_payloads(job).body).row
+        return call_in(body).row
     return None
 
 

@@ -30,7 +30,7 @@ class Task(base.Task):  # type: ignore[name-defined]  # of either package
         if self.key is not None:
             checked_name("key", self.key)
         if not isinstance(self.replace, bool):
-            raise ValueError(f"invalid replace: {self.replace!r}; expected True or False")  # noqa: TRY004 - like the other options
+            raise ValueError(f"invalid replace: {self.replace!r}; expected True or False")
         super().__post_init__()
 
     def using(self, *, key: str | None = None, replace: bool | None = None, **options: Any) -> Self:
@@ -39,8 +39,9 @@ class Task(base.Task):  # type: ignore[name-defined]  # of either package
         Raises:
             ValueError: the key is not a valid name.
         """
+        copy: Self = super().using(**options)
         return dataclasses.replace(
-            super().using(**options),
+            copy,
             key=self.key if key is None else key,
             replace=self.replace if replace is None else replace,
             is_copy=True,

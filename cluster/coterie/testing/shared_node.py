@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 
@@ -16,6 +15,7 @@ from coterie.client.functions.app import App, redirect_apps
 from coterie.client.rpc import environment
 from coterie.client.sync.client import Client
 from coterie.client.sync.portal import Portal
+from coterie.host.clock import wall_ms
 from coterie.testing.isolation import allow_endpoints, has_fixture, isolated
 
 
@@ -27,7 +27,7 @@ class _Node:
 
         self._stack = AsyncExitStack()
         self._portal = Portal(at_end=self._stack.aclose)
-        starting = self._stack.enter_async_context(running_node(time.time_ns() // 1_000_000))
+        starting = self._stack.enter_async_context(running_node(wall_ms()))
         self.url = f"http://{self._portal.run(starting).endpoint}"
         self._stack.enter_context(allow_endpoints(self.url))
         self.client = Client(self.url)
