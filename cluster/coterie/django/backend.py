@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import secrets
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -14,20 +13,22 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 from django.utils.crypto import constant_time_compare
 
+from coterie.api.schedules import OverlapRule
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.jobs import with_payloads
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.responses import JobView
-from coterie.client.rpc.result_ids import KEY_LENGTH, KeyedJob, job_in
-from coterie.client.sync.client import Client, Worker
-from coterie.django import compat, in_tests, outbox, results
+from coterie.client.rpc.responses import JobView, ScheduleSummary
+from coterie.client.rpc.result_ids import KeyedJob, job_in
+from coterie.client.sync.client import Client, Schedule, Worker
+from coterie.django import compat, in_tests, keys, outbox, results, schedules, transactions
 from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
 from coterie.django.relay import Relay
+from coterie.django.task import Task, key_of
 from coterie.django.worker import task_worker
-from coterie.errors import JobNotFound
+from coterie.errors import DuplicateKey, JobNotFound
 
 # How often `get_result` looks whether a task has left the outbox.
 OUTBOX_POLL_MS = 200
@@ -42,6 +43,7 @@ def _shared_client(endpoints: str | tuple[str, ...] | None, tls: Any, token: Any
 class CoterieBackend(compat.BaseTaskBackend):
     """Stores tasks and their results in a Coterie cluster. In Django's tests, it runs them itself."""
 
+    task_class = Task
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
@@ -54,22 +56,21 @@ class CoterieBackend(compat.BaseTaskBackend):
 
     @property
     def client(self) -> Client:
-        """The client for the cluster."""
+        """The client for the cluster, also for locks; do not close it. In tests, it uses a node for tests."""
         if self._is_isolated:
-            raise ImproperlyConfigured(
-                "tests do not use the cluster; to allow it, set the option CLUSTER_IN_TESTS"
-            )
+            return in_tests.client()
         options = self.config.options
         return _shared_client(options.endpoints, options.tls, options.token)
 
     @property
     def relay(self) -> Relay:
         """The relay, which moves tasks from the outbox to the cluster."""
+        self.require_cluster()
         return Relay(self.config, self.client)
 
     @property
     def _uses_outbox(self) -> bool:
-        return self.config.options.enqueue_on_commit and not outbox.is_in_test_case()
+        return self.config.options.enqueue_on_commit and not transactions.is_in_test_case()
 
     @property
     def _is_isolated(self) -> bool:
@@ -81,32 +82,30 @@ class CoterieBackend(compat.BaseTaskBackend):
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Write a task to the outbox, and return its `TaskResult`. Its job is put after the commit.
 
+        All tasks of a queue with one key have the same result id, and a duplicate is not an error.
+
         Raises:
             ImproperlyConfigured: the table of the outbox is missing.
             InvalidTask: workers would not find the task, or the name of its queue is invalid.
             TypeError, ValueError: the cluster would refuse the arguments.
         """
-        self.validate_task(task)
         config, path, at = self.config, task.module_path, task.run_after
-        if path not in config.tasks:
-            raise compat.InvalidTask(f'workers cannot find the task "{path}"; {HINT}')
-        if not config.allows(queue := task.queue_name):
-            raise compat.InvalidTask(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
-        if not is_tube_name(tube := config.tube(queue)):
-            raise compat.InvalidTask(f"invalid name of a tube: {tube!r}; {TUBE_HINT}")
-        job = KeyedJob(tube, secrets.token_hex(KEY_LENGTH // 2))
-        call = Call(path, list(args), dict(kwargs), at, timezone.now())
+        tube = self._checked_tube(task)
+        job = keys.job_with(tube, key := key_of(task))
+        row_key = None if key is None else keys.new_row_key(job)
+        call = Call(path, list(args), dict(kwargs), at, timezone.now(), row=row_key)
         request = put_request(config, task, call, job)
         result = results.new_result(config, task, str(job), call)
         if self._is_isolated:
-            transactions = outbox.open_transactions() if self._uses_outbox else set()
-            return in_tests.enqueue(type(self), result, transactions)
+            waits_for = transactions.open_transactions() if self._uses_outbox else set()
+            return in_tests.enqueue(type(self), result, waits_for)
         # An invalid option of the client must raise before the commit.
         client = self.client
         if self._uses_outbox:
-            outbox.add(self, job, request, result)
+            transactions.add(self, outbox.new_row(config, job, row_key, request), result)
         else:
-            request.decode(client.call(request))
+            with suppress(DuplicateKey):
+                request.decode(client.call(request))
             compat.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
@@ -121,7 +120,7 @@ class CoterieBackend(compat.BaseTaskBackend):
         if self._is_isolated:
             if result := in_tests.get_result(str(result_id)):
                 return result
-        elif uncommitted := outbox.uncommitted_result(self.config, str(result_id)):
+        elif uncommitted := transactions.uncommitted_result(self.config, str(result_id)):
             return uncommitted
         elif result := self._committed_result(str(result_id), ms_of(wait, "wait")):
             return result
@@ -143,7 +142,7 @@ class CoterieBackend(compat.BaseTaskBackend):
         if self._is_isolated:
             return in_tests.cancel(str(result_id))
         with suppress(JobNotFound):
-            if job := self._job_of(str(result_id)):
+            if (job := self._job_of(str(result_id))) and not self._has_successor(job):
                 # A cancel would replace the error of a failed task, which will not run anyway.
                 has_finished = job.state == "failed"
                 return not has_finished and self.client.tube(job.tube).cancel(
@@ -151,31 +150,115 @@ class CoterieBackend(compat.BaseTaskBackend):
                 )
         raise compat.exceptions.TaskResultDoesNotExist(result_id)
 
+    def schedule(
+        self,
+        name: str,
+        task: Any,
+        args: Sequence[Any] = (),
+        kwargs: Mapping[str, Any] | None = None,
+        *,
+        cron: str | None = None,
+        every: Length | None = None,
+        time_zone: str | None = None,
+        overlap: OverlapRule = "skip",
+        jitter: Length = 0,
+    ) -> Schedule:
+        """Create a schedule, or replace its settings, and return it. Other backends do not have this.
+
+        It takes effect at once, also inside a transaction. A paused schedule stays paused, and `coterie_apply`
+        leaves it alone. The options are those of an entry of SCHEDULES.
+
+        Args:
+            name: its name among the schedules of this method.
+            task: the task, with the queue, the priority and the key of its runs.
+
+        Raises:
+            InvalidTask: workers would not find the task, or the name of its queue is invalid.
+            TypeError, ValueError: an option is invalid, or the arguments do not fit the task.
+            CoterieError: the cluster is unreachable, or has refused the schedule.
+        """
+        if not isinstance(task, compat.base.Task):
+            raise TypeError(f"invalid task: {task!r}; expected a function with the decorator @task")
+        self._checked_tube(task)
+        given = {
+            "args": args, "kwargs": kwargs or {}, "cron": cron, "every": every, "time_zone": time_zone,
+            "overlap": overlap, "jitter": jitter,
+        }  # fmt: skip
+        self.client.call(schedules.set_request(self.config, name, task, given))
+        return self.get_schedule(name)
+
+    def get_schedule(self, name: str) -> Schedule:
+        """Return a schedule that `schedule` has set, to `show`, `pause`, `resume`, `run` or `delete` it.
+
+        This sends no request. Its methods raise `ScheduleNotFound` if it does not exist.
+        """
+        return self.client.schedule(schedules.full_name(self.config, name))
+
+    def schedules(self) -> dict[str, ScheduleSummary]:
+        """Return the schedules that `schedule` has set, by name."""
+        prefix = schedules.prefix_of(self.config)
+        return {each.name.removeprefix(prefix): each for each in self.client.schedules(prefix)}
+
+    def require_cluster(self) -> None:
+        """Raise `ImproperlyConfigured` in a test that runs its tasks itself, without the cluster."""
+        if self._is_isolated:
+            raise ImproperlyConfigured(
+                "tests do not use the cluster; to allow it, set the option CLUSTER_IN_TESTS"
+            )
+
     def worker(self, queues: Sequence[str], concurrency: int = 1) -> Worker:
         """Return a worker that runs the tasks of some queues in threads.
 
         Raises:
             ValueError: a queue is not one of QUEUES.
         """
+        self.require_cluster()
         return task_worker(self.config, self.client, type(self), queues, concurrency)
+
+    def _checked_tube(self, task: Any) -> str:
+        """Return the tube of a task, or raise `InvalidTask` if no worker could run the task."""
+        self.validate_task(task)
+        config = self.config
+        if task.module_path not in config.tasks:
+            raise compat.InvalidTask(f'workers cannot find the task "{task.module_path}"; {HINT}')
+        if not config.allows(queue := task.queue_name):
+            raise compat.InvalidTask(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
+        if not is_tube_name(tube := config.tube(queue)):
+            raise compat.InvalidTask(f"invalid name of a tube: {tube!r}; {TUBE_HINT}")
+        return tube
 
     def _committed_result(self, result_id: str, wait_ms: int) -> Any:
         """Return the result of a task, or None. A row is deleted after its put, so read the outbox first."""
         until_ms, keyed = now_ms() + wait_ms, job_in(result_id)
-        if isinstance(keyed, KeyedJob) and self.config.queue_of(keyed.tube) is not None:
-            while self._uses_outbox and (request := outbox.find(self.config, keyed)):
-                if now_ms() >= until_ms:
-                    with suppress(LookupError):
-                        return results.outbox_result(self.config, keyed, request)
-                    return None
-                time.sleep(OUTBOX_POLL_MS / 1_000)
+        while isinstance(keyed, KeyedJob) and (request := self._in_outbox(keyed)):
+            if now_ms() >= until_ms:
+                with suppress(LookupError):
+                    return results.outbox_result(self.config, keyed, request)
+                return None
+            time.sleep(OUTBOX_POLL_MS / 1_000)
         with suppress(JobNotFound):
-            if job := self._job_of(result_id):
-                if (left_ms := until_ms - now_ms()) > 0:
-                    job = self.client.tube(job.tube).job(job.job, wait=left_ms / 1_000)
-                with suppress(LookupError, ValueError):
-                    return results.stored_result(self.config, job)
+            job = self._job_of(result_id)
+            while job and (left_ms := until_ms - now_ms()) > 0:
+                waited = self.client.tube(job.tube).job(job.job, wait=left_ms / 1_000)
+                # If the job was replaced in this time, its key and its result id belong to a newer job.
+                is_replaced = waited.state == "cancelled" or waited.key != job.key
+                job = self._job_of(result_id) if is_replaced else waited
+                if job and job.job == waited.job:
+                    break
+            with suppress(LookupError, ValueError):
+                return job and results.stored_result(self.config, job)
         return None
+
+    def _has_successor(self, job: JobView) -> bool:
+        """Return whether the outbox has a newer task with the key of a job, and thereby with its result id."""
+        if job.key is None or not (isinstance(job.body, dict) and "key" in job.body):
+            return False
+        return self._in_outbox(KeyedJob(job.tube, job.key)) is not None
+
+    def _in_outbox(self, job: KeyedJob) -> dict[str, Any] | None:
+        """Return the body of the request for a task that is in the outbox."""
+        is_possible = self._uses_outbox and self.config.queue_of(job.tube) is not None
+        return outbox.find(self.config, job) if is_possible else None
 
     def _job_of(self, result_id: str) -> JobView | None:
         """Return the job of a result. The id may come from a URL, and name any job in the cluster."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import re
 import sys
 from collections.abc import Iterator, Sequence
@@ -24,7 +23,7 @@ from coterie.client.rpc.environment import endpoints_and_tls
 from coterie.client.rpc.result_ids import KEY_LENGTH
 from coterie.django import outbox
 from coterie.django.backend import CoterieBackend
-from coterie.django.calls import bind
+from coterie.django.calls import bind, signature_of
 from coterie.django.compat import tasks
 from coterie.django.declarations import schedule_for
 from coterie.django.discovery import HINT, SKIPPED
@@ -52,7 +51,6 @@ def check_backends(**_: object) -> list[Any]:
             try:
                 errors += _check(backend.config)
                 if backend.config.options.enqueue_on_commit:
-                    errors += _check_atomic_requests(backend.config)
                     errors += _check_tenant_apps(backend.config)
             except InvalidOption as error:
                 errors.append(_error(1, error.where, error.problem, error.hint))
@@ -87,28 +85,6 @@ def _check_table(config: Config, database: str) -> Iterator[Any]:
     elif stuck := outbox.describe_stuck(config, database):
         hint = "make sure that a worker is running, and read its log"
         yield checks.Warning(stuck, hint=hint, obj=where, id="coterie.W004")
-
-
-def _check_atomic_requests(config: Config) -> Iterator[Any]:
-    """Yield a warning if no request can write the row of a task inside its transaction."""
-    atomic = [
-        alias
-        for alias, database in connections.settings.items()
-        if database["ATOMIC_REQUESTS"] and not outbox.is_replica(alias)
-    ]
-    if len(atomic) > 1:
-        cause = "several databases"
-        hint = 'mark each replica with "TEST": {"MIRROR": "default"}; among the other databases, set ATOMIC_REQUESTS for only one'
-    elif atomic and not outbox.needs_table(atomic[0]):
-        cause = "a database without the table coterie_outbox"
-        hint = 'allow the app "coterie" in this database, in allow_migrate of your router'
-    else:
-        return
-    problem = (
-        f"ATOMIC_REQUESTS is set for {cause} ({', '.join(atomic)}), so the tasks of a request are "
-        "written after its commit, and are lost if its process dies at that moment"
-    )
-    yield checks.Warning(problem, hint=hint, obj=f'TASKS["{config.alias}"]', id="coterie.W006")
 
 
 def _check_tenant_apps(config: Config) -> Iterator[Any]:
@@ -248,9 +224,7 @@ def _check_queue(config: Config, where: str, queue: str) -> Iterator[Any]:
 def _check_group(where: str, argument: str | None, candidates: list[Any]) -> Iterator[Any]:
     """Yield an error if none of the tasks can have the argument."""
     parameters = [
-        parameter
-        for task in candidates
-        for parameter in inspect.signature(task.func).parameters.values()
+        parameter for task in candidates for parameter in signature_of(task).parameters.values()
     ]
     if argument and not any(
         one.name == argument or one.kind is one.VAR_KEYWORD for one in parameters
@@ -296,7 +270,7 @@ def _check_schedule(config: Config, name: str, schedule: ScheduleOptions) -> Ite
         size = len(msgspec.json.encode(schedule_for(config, schedule)["job"]["body"]))
         bind(task, schedule.args, schedule.kwargs)
     except (TypeError, ValueError) as error:
-        hint = f"use JSON values that fit {task.name}{inspect.signature(task.func)}"
+        hint = f"use JSON values that fit {task.name}{signature_of(task)}"
         yield _error(6, where, f"invalid ARGS or KWARGS: {error}", hint)
         return
     if size > HTTP_BODY_BYTES_MAX:

@@ -28,6 +28,7 @@ from coterie.django.calls import JSON_DEPTH_MAX, Call, call_in, depth_of
 from coterie.django.compat import Status, base, tasks
 from coterie.django.discovery import HINT
 from coterie.django.options import Config
+from coterie.django.task import Task
 
 # A deeper result is compressed.
 DEPTH_MAX = JSON_DEPTH_MAX - 10
@@ -98,12 +99,13 @@ def _task_in(config: Config, tube: str, priority: int, call: Call) -> Any:
         raise LookupError(f'tube "{tube}" is not one of the QUEUES of the backend')
     if call.task not in config.tasks:
         raise LookupError(f"unknown task {call.task!r}; {HINT}")
-    return config.tasks[call.task].using(
+    task = config.tasks[call.task].using(
         priority=max(base.TASK_MIN_PRIORITY, min(-priority, base.TASK_MAX_PRIORITY)),
         queue_name=queue,
         run_after=call.run_after,
         backend=config.alias,
     )
+    return task.using(key=call.key, replace=call.replace) if isinstance(task, Task) else task
 
 
 def job_result(result: Any) -> object:
@@ -202,13 +204,22 @@ def _error_of(error: LastError, traceback: str | None) -> Any:
     Django imports the path, and a message can forge lines of a traceback. So only loaded classes count.
     """
     text = traceback or f"{error.type}: {error.message}\n"
-    paths = [path_of(one) for one in _with_subclasses(BaseException) if one.__name__ == error.type]
-    positions = {path: f"\n{text}".rfind("\n" + path.removeprefix("builtins.")) for path in paths}
-    path = max(positions, key=positions.__getitem__, default="")
+    kinds = {one for one in _with_subclasses(BaseException) if one.__name__ == error.type}
+    positions = {kind: _last_line_of(kind, text) for kind in kinds}
+    kind = max(positions, key=positions.__getitem__, default=Exception)
+    # The line of a group is in the middle of its traceback, so a shortened traceback may lack it.
+    is_only_group = len(kinds) == 1 and issubclass(kind, BaseExceptionGroup)
+    is_known = positions.get(kind, -1) >= 0 or is_only_group
     return base.TaskError(
-        exception_class_path=path if positions.get(path, -1) >= 0 else "builtins.Exception",
-        traceback=text,
+        exception_class_path=path_of(kind if is_known else Exception), traceback=text
     )
+
+
+def _last_line_of(kind: type, traceback: str) -> int:
+    """Return the position of the last line that reports an exception of a class, or -1."""
+    indent = "  | " if issubclass(kind, BaseExceptionGroup) else ""
+    name = path_of(kind).removeprefix("builtins.")
+    return max(f"\n{traceback}".rfind(f"\n{start}{name}") for start in ("", indent))
 
 
 def _with_subclasses(kind: type[BaseException]) -> Iterator[type]:
