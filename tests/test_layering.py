@@ -102,7 +102,8 @@ TABLE = (
     Row("pysyncobj", ("replication/",), "import pysyncobj.node"),
     Row("cbor2", ("wire/",), "import cbor2"),
     Row("cbor2", ("wire/",), "from cbor2 import loads"),
-    Row("pickle", (), "import pickle"),
+    # Only between the processes of one worker, on their own sockets.
+    Row("pickle", ("launcher/children/failures.py",), "import pickle"),
     Row("marshal", (), "import marshal"),
     Row("shelve", (), "from shelve import open"),
     Row(

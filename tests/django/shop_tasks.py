@@ -8,6 +8,7 @@ import random
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from datetime import date
 from decimal import Decimal
 from functools import wraps
 from typing import Any
@@ -52,6 +53,18 @@ def fail(context: Any, tenant: str = "nobody", times: int = 99, text: str = "no\
     if context.attempt <= times:
         raise OutOfStock(text)
     return int(context.attempt)
+
+
+@tasks.task(takes_context=True)
+def ends_its_job(context: Any, method: str, options: dict[str, Any]) -> int:
+    getattr(context.job, method)(**options)
+    options["day"] = date(2027, 1, 9)
+    return context.job.attempt
+
+
+@tasks.task(takes_context=True)
+async def postpones(context: Any) -> None:
+    await context.job.release(delay="1h")
 
 
 @tasks.task(takes_context=True)

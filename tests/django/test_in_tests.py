@@ -108,6 +108,22 @@ def test_a_task_runs_at_once_if_there_is_no_commit_to_wait_for(shop: Any, make: 
     atomic(check)()
 
 
+@pytest.mark.parametrize(
+    ("method", "options", "status"),
+    [("touch", {}, "SUCCESSFUL"), ("release", {"delay": "1h"}, "READY"), ("fail", {}, "FAILED")],
+)
+def test_a_task_has_a_job_and_may_change_its_arguments(
+    shop: Any, seen: list[str], method: str, options: dict[str, Any], status: str
+) -> None:
+    result = shop.ends_its_job.enqueue(method, options)
+    assert (result.status, result.args) == (status, [method, options])
+    assert seen == ["READY", "RUNNING", *["SUCCESSFUL"] * (method == "touch")]
+
+
+def test_an_async_task_awaits_its_job(shop: Any) -> None:
+    assert shop.postpones.enqueue().status == "READY"
+
+
 def test_the_context_is_complete(shop: Any) -> None:
     result = shop.times.enqueue()
     assert result.return_value == [result.enqueued_at.isoformat()] * 2

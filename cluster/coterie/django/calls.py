@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import inspect
-import sys
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any
@@ -23,6 +21,7 @@ from coterie.client.rpc.payloads import payload_of
 from coterie.client.rpc.requests import ApiRequest
 from coterie.client.rpc.responses import JobPut
 from coterie.client.rpc.result_ids import KeyedJob
+from coterie.client.rpc.signatures import signature_of
 from coterie.django.compat import normalize_json
 from coterie.django.keys import job_with
 from coterie.django.options import Config
@@ -62,15 +61,6 @@ def call_in(body: object) -> Call:
     return Call(body) if isinstance(body, str) else convert(body, Call)
 
 
-def signature_of(task: Any) -> inspect.Signature:
-    """Return the signature of a task, even if a type in it is imported only under `TYPE_CHECKING`."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format  # noqa: PLC0415 - new in this version
-
-        return inspect.signature(task.func, annotation_format=Format.FORWARDREF)
-    return inspect.signature(task.func)
-
-
 def bind(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
     """Return the arguments of a call by name, with default values.
 
@@ -78,7 +68,7 @@ def bind(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str,
         TypeError: the function does not accept them.
     """
     context = [None] if task.takes_context else []
-    bound = signature_of(task).bind(*context, *args, **kwargs)
+    bound = signature_of(task.func).bind(*context, *args, **kwargs)
     bound.apply_defaults()
     return {**bound.arguments, **kwargs}
 

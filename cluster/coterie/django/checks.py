@@ -21,9 +21,10 @@ from coterie.api.schema.fields import TEXT_PATTERN
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.environment import endpoints_and_tls
 from coterie.client.rpc.result_ids import KEY_LENGTH
+from coterie.client.rpc.signatures import signature_of
 from coterie.django import outbox
 from coterie.django.backend import CoterieBackend
-from coterie.django.calls import bind, signature_of
+from coterie.django.calls import bind
 from coterie.django.compat import tasks
 from coterie.django.declarations import schedule_for
 from coterie.django.discovery import HINT, SKIPPED
@@ -224,7 +225,9 @@ def _check_queue(config: Config, where: str, queue: str) -> Iterator[Any]:
 def _check_group(where: str, argument: str | None, candidates: list[Any]) -> Iterator[Any]:
     """Yield an error if none of the tasks can have the argument."""
     parameters = [
-        parameter for task in candidates for parameter in signature_of(task).parameters.values()
+        parameter
+        for task in candidates
+        for parameter in signature_of(task.func).parameters.values()
     ]
     if argument and not any(
         one.name == argument or one.kind is one.VAR_KEYWORD for one in parameters
@@ -270,7 +273,7 @@ def _check_schedule(config: Config, name: str, schedule: ScheduleOptions) -> Ite
         size = len(msgspec.json.encode(schedule_for(config, schedule)["job"]["body"]))
         bind(task, schedule.args, schedule.kwargs)
     except (TypeError, ValueError) as error:
-        hint = f"use JSON values that fit {task.name}{signature_of(task)}"
+        hint = f"use JSON values that fit {task.name}{signature_of(task.func)}"
         yield _error(6, where, f"invalid ARGS or KWARGS: {error}", hint)
         return
     if size > HTTP_BODY_BYTES_MAX:

@@ -6,7 +6,9 @@ Django's `ImmediateBackend` cannot do this: it does not wait for a commit, and i
 from __future__ import annotations
 
 import os
+import secrets
 import threading
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from datetime import UTC
 from functools import partial
@@ -17,14 +19,17 @@ from weakref import WeakValueDictionary
 from django.core import mail
 from django.db import transaction
 from django.utils import timezone
+from django.utils.functional import SimpleLazyObject
 
+from coterie.client.jobs import ending_of
 from coterie.client.rpc.process_name import process_name
-from coterie.client.sync.client import Client
+from coterie.client.sync.client import Client, Job
+from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.decisions import Ended, Rules, decide, ended_by
 from coterie.django import results
 from coterie.django.compat import Status, exceptions, normalize_json, signals
 from coterie.django.task import key_of, replaces, survivor
-from coterie.django.worker import TaskContext, send_failure
+from coterie.django.worker import TaskContext, job_for_task, send_failure
 from coterie.testing import shared_node
 
 # Django makes a backend for each thread, and a live server test has several threads.
@@ -151,20 +156,43 @@ def _run(sender: type, result: Any) -> None:
         worker_ids=[process_name()],
     )
     signals.task_started.send(sender, task_result=result)
-    context = TaskContext(task_result=result, created_at=created_at, due_at=created_at)
-    args = [context, *result.args] if task.takes_context else result.args
+    jobs: list[Job] = []
+    # Most tasks do not use their job, and need no node.
+    job = job_for_task(SimpleLazyObject(partial(_reserve, task, jobs)), task)
+    context = TaskContext(task_result=result, created_at=created_at, due_at=created_at, job=job)
+    # The arguments of the result must stay JSON even if the task changes its own.
+    args, kwargs = deepcopy((result.args, result.kwargs))
     try:
-        ended = Ended("returned", result=normalize_json(task.call(*args, **result.kwargs)))
+        value = task.call(*[context] * task.takes_context, *args, **kwargs)
+        ended = Ended("returned", result=normalize_json(value))
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # noqa: BLE001 - it is the outcome
         ended = ended_by(error)
-    if decide(ended, Rules(is_last=True)) == "done":
+    if jobs and (status := _status_set_by(jobs[0])):
+        _update(result, status=status)
+    elif decide(ended, Rules(is_last=True)) == "done":
         done = _update(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
         signals.task_finished.send(sender, task_result=results.with_value(done, ended.result))
     elif ended.error is not None:
         failed = _store(result, results.failed(result, ended.error))
         send_failure(signals.task_finished.send, sender, failed, ended.error)
+
+
+def _reserve(task: Any, jobs: list[Job]) -> Job:
+    """Return a job for a task, from a tube that no worker uses, and add it to a list."""
+    tube = shared_node.client().tube(f"test/{secrets.token_hex(8)}")
+    tube.put("", name=task.module_path, ttr="1d")
+    jobs += tube.reserve()
+    return jobs[0]
+
+
+def _status_set_by(job: Job) -> Any:
+    """Return the status of a task that has ended its job itself. Otherwise, end the job, and return None."""
+    if (ending := ending_of(inner_of(job))) is None:
+        job.done()
+        return None
+    return results.STATUS[ending.moved.state if ending.moved else "done"]
 
 
 def _update(result: Any, **changes: object) -> Any:

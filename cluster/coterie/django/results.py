@@ -33,7 +33,7 @@ from coterie.django.task import Task
 # A deeper result is compressed.
 DEPTH_MAX = JSON_DEPTH_MAX - 10
 
-_STATUS = {
+STATUS = {
     "ready": Status.READY,
     "delayed": Status.READY,
     "retrying": Status.READY,
@@ -150,7 +150,7 @@ def stored_result(config: Config, job: JobView) -> Any:
     if isinstance(stored, bytes):
         stored = json.loads(zlib.decompress(stored))
     returned = convert(stored, Returned)
-    status = _STATUS[job.state]
+    status = STATUS[job.state]
     enqueued_at = call.enqueued_at or moment(job.created_at_ms)
     started_at, finished_at = returned.started_at, returned.finished_at
     worker = returned.worker or job.worker or (error.worker if error else None)

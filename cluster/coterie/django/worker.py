@@ -46,12 +46,12 @@ class TaskContext(tasks.TaskContext):  # type: ignore[name-defined]  # of either
     Attributes:
         created_at: when the task was enqueued.
         due_at: its `run_after`, or the time of its schedule, or else `created_at`.
-        job: its `Job`; an `async` task awaits the methods. None if no worker runs the task, as in tests.
+        job: its `Job`; an `async` task awaits the methods.
     """
 
     created_at: datetime
     due_at: datetime
-    job: Any = None
+    job: Any
 
 
 class _AwaitedJob:
@@ -69,6 +69,11 @@ class _AwaitedJob:
         return lambda *args, **kwargs: run_with_async(
             self._job, lambda inner: getattr(inner, name)(*args, **kwargs)
         )
+
+
+def job_for_task(job: Job, task: Any) -> object:
+    """Return the `job` of a task's context."""
+    return _AwaitedJob(job) if iscoroutinefunction(task.func) else job
 
 
 def task_worker(
@@ -249,7 +254,7 @@ def _context_of(job: Job, call: Call, result: Any) -> TaskContext:
     if call.enqueued_at is not None:
         created_at = call.enqueued_at.astimezone(UTC)
         due_at = created_at if call.run_after is None else job.due_at
-    own = _AwaitedJob(job) if iscoroutinefunction(result.task.func) else job
+    own = job_for_task(job, result.task)
     return TaskContext(task_result=result, created_at=created_at, due_at=due_at, job=own)
 
 

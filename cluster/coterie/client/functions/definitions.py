@@ -12,11 +12,11 @@ from coterie.api import limits
 from coterie.api.cron import parse_cron
 from coterie.api.jobs import MaxFailures
 from coterie.api.schedules import EVERY_MS_MIN, JITTER_MS_MAX, YEAR_MS, OverlapRule
-from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of, optional_ms
 from coterie.api.schema.fields import Priority, is_printable_name
 from coterie.client.functions.arguments import Arguments
 from coterie.client.functions.hooks import OnGivenUp, check_on_given_up
+from coterie.client.functions.limits import checked_option
 from coterie.client.functions.retries import OwnRetries
 from coterie.client.workers.decisions import ErrorClasses, checked_error_classes
 
@@ -35,14 +35,14 @@ class JobOptions(msgspec.Struct, frozen=True):
         """Return the options as members of a `JobTemplate`, or raise `ValueError`."""
         most_ms = limits.JOB_LENGTH_MS_MAX
         retry = {
-            "max_failures": _checked("max_failures", self.max_failures, MaxFailures | None),
+            "max_failures": checked_option("max_failures", self.max_failures, MaxFailures | None),
             "delay_ms": optional_ms(self.retry_delay, "retry_delay", least_ms=1, most_ms=most_ms),
             "delay_max_ms": optional_ms(
                 self.retry_delay_max, "retry_delay_max", least_ms=1, most_ms=most_ms
             ),
         }
         return {
-            "priority": _checked("priority", self.priority, Priority),
+            "priority": checked_option("priority", self.priority, Priority),
             "ttr_ms": ms_of(self.ttr, "ttr", least_ms=1_000, most_ms=most_ms),
             "keep_ms": optional_ms(self.keep, "keep", most_ms=most_ms),
             "retry": None if set(retry.values()) == {None} else retry,
@@ -73,7 +73,7 @@ class Timing(msgspec.Struct, frozen=True):
             "cron": parsed and parsed.cron,
             "timezone": parsed and parsed.timezone,
             "every_ms": optional_ms(self.every, "every", least_ms=EVERY_MS_MIN, most_ms=YEAR_MS),
-            "overlap": _checked("overlap", self.overlap or "skip", OverlapRule),
+            "overlap": checked_option("overlap", self.overlap or "skip", OverlapRule),
             "jitter_ms": optional_ms(self.jitter, "jitter", most_ms=JITTER_MS_MAX) or 0,
         }
 
@@ -90,7 +90,7 @@ class FailureOptions(NamedTuple):
         cls, max_failures: int | None, retry_on: object, on_given_up: OnGivenUp | None
     ) -> FailureOptions:
         """Return the options, or raise `ValueError` or `TypeError`."""
-        _checked("max_failures", max_failures, MaxFailures | None)
+        checked_option("max_failures", max_failures, MaxFailures | None)
         if on_given_up is not None:
             check_on_given_up(on_given_up)
         return cls(max_failures, checked_error_classes("retry_on", retry_on), on_given_up)
@@ -160,10 +160,3 @@ def checked_name(option: str, name: object) -> str:
             f"invalid {option}: {name!r:.100}; expected 1 to {most} bytes of printable text"
         )
     return name
-
-
-def _checked(option: str, value: object, kind: Any) -> object:
-    try:
-        return convert(value, kind)
-    except msgspec.ValidationError as error:
-        raise ValueError(f"invalid {option}: {value!r}; {error}") from None
