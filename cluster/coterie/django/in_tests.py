@@ -28,8 +28,9 @@ from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.decisions import Ended, Rules, decide, ended_by
 from coterie.django import results
 from coterie.django.compat import Status, exceptions, normalize_json, signals
+from coterie.django.context import TaskContext, job_for_task
 from coterie.django.task import key_of, replaces, survivor
-from coterie.django.worker import TaskContext, job_for_task, send_failure
+from coterie.django.worker import send_failure
 from coterie.testing import shared_node
 
 # Django makes a backend for each thread, and a live server test has several threads.

@@ -6,8 +6,7 @@ import logging
 import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from dataclasses import replace
 from functools import partial
 from inspect import iscoroutinefunction
 from typing import Any
@@ -27,53 +26,17 @@ from coterie.client.rpc.function_call import current_call
 from coterie.client.rpc.native_threads import is_gevent
 from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job, Worker
-from coterie.client.sync.mixins import handle_for, inner_of, run_with_async
+from coterie.client.sync.mixins import handle_for, inner_of
 from coterie.client.workers.calls import Plan
 from coterie.client.workers.decisions import HINDERED_RUNS, Ended, Rules
 from coterie.client.workers.worker import setup_of
 from coterie.django import results
 from coterie.django.calls import Call, bind, call_in
 from coterie.django.compat import Status, normalize_json, signals, tasks
+from coterie.django.context import context_of
 from coterie.django.interruptions import call_task
 from coterie.django.options import Config
 from coterie.errors import CoterieError
-
-
-@dataclass(frozen=True, kw_only=True)
-class TaskContext(tasks.TaskContext):  # type: ignore[name-defined]  # of either package
-    """Django's context, with the job of the task, and its times in UTC. A retry changes neither time.
-
-    Attributes:
-        created_at: when the task was enqueued.
-        due_at: its `run_after`, or the time of its schedule, or else `created_at`.
-        job: its `Job`; an `async` task awaits the methods.
-    """
-
-    created_at: datetime
-    due_at: datetime
-    job: Any
-
-
-class _AwaitedJob:
-    """The job of an `async` task, like an `AsyncJob`. That one belongs to another event loop than the task."""
-
-    def __init__(self, job: Job) -> None:
-        self._job = job
-
-    def __str__(self) -> str:
-        return str(self._job)
-
-    def __getattr__(self, name: str) -> Any:
-        if not iscoroutinefunction(getattr(AsyncJob, name, None)):
-            return getattr(self._job, name)
-        return lambda *args, **kwargs: run_with_async(
-            self._job, lambda inner: getattr(inner, name)(*args, **kwargs)
-        )
-
-
-def job_for_task(job: Job, task: Any) -> object:
-    """Return the `job` of a task's context."""
-    return _AwaitedJob(job) if iscoroutinefunction(task.func) else job
 
 
 def task_worker(
@@ -167,7 +130,7 @@ class _Tasks:
     def _run(self, job: Job, call: Call, result: Any) -> Ended | None:
         """Run a task, and save its result in the current call."""
         task = result.task
-        context = [_context_of(job, call, result)] if task.takes_context else []
+        context = [context_of(job, call, result)] if task.takes_context else []
         # An async task has an event loop of its own, to which a connection may belong.
         if not iscoroutinefunction(task.func):
             self._reuse_backends()
@@ -245,17 +208,6 @@ def _reset_connections() -> None:
         # With django-tenants, the next task would use the tables of a tenant that this one has activated.
         if hasattr(connection, "set_schema_to_public"):
             connection.set_schema_to_public()
-
-
-def _context_of(job: Job, call: Call, result: Any) -> TaskContext:
-    """Return the context of a task. After an outage, its job is much newer than its enqueue."""
-    created_at, due_at = job.created_at, job.due_at
-    # The run of a schedule has no enqueue.
-    if call.enqueued_at is not None:
-        created_at = call.enqueued_at.astimezone(UTC)
-        due_at = created_at if call.run_after is None else job.due_at
-    own = job_for_task(job, result.task)
-    return TaskContext(task_result=result, created_at=created_at, due_at=due_at, job=own)
 
 
 def _save(hold: Hold, result: Any, value: object) -> Any:

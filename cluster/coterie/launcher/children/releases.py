@@ -10,11 +10,12 @@ import asyncio
 import threading
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 
 from coterie.client.leases.holds import Hold, SendRelease
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.connection import LOG, Connection
+from coterie.client.rpc.connection import LOG, Connection, gather_in_this_loop
 from coterie.errors import CoterieError
 
 # A function that fails needs less than this from its block to its end.
@@ -110,11 +111,6 @@ class PostponedReleases:
                     self._unconfirmed.pop(hold, None)
                     self._waiting.pop(hold, None)
 
-        async def send_some(own: Connection, holds: list[Hold]) -> None:
-            async with own.in_this_loop() as connection:
-                await asyncio.gather(*(send(each, connection) for each in holds))
-
-        by_client: dict[Connection, list[Hold]] = {}
-        for hold, release in releases.items():
-            by_client.setdefault(release.connection, []).append(hold)
-        await asyncio.gather(*(send_some(*each) for each in by_client.items()))
+        await gather_in_this_loop(
+            (release.connection, partial(send, hold)) for hold, release in releases.items()
+        )
