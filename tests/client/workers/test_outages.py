@@ -41,7 +41,7 @@ class Outage(InterceptedClient):
         super().__init__(endpoint, clock=lambda: now_ms() + self._passed_ms)
 
     async def call(self, request: Request, **options: Any) -> Response:
-        if not self.is_down or self._connection._is_closed:
+        if not self.is_down or self._connection._has_ended:
             return await super().call(request, **options)
         self.refused.append(request.path)
         if self.loses_responses and request.path.endswith(ENDS):
