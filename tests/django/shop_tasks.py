@@ -63,8 +63,8 @@ def ends_its_job(context: Any, method: str, options: dict[str, Any]) -> int:
 
 
 @tasks.task(takes_context=True)
-async def postpones(context: Any) -> None:
-    await context.job.release(delay="1h")
+async def postpones(context: Any, has_failed: bool = False) -> None:
+    await context.job.release(delay="1h", error=OSError() if has_failed else None)
 
 
 @tasks.task(takes_context=True)

@@ -122,6 +122,7 @@ def test_a_task_has_a_job_and_may_change_its_arguments(
 
 def test_an_async_task_awaits_its_job(shop: Any) -> None:
     assert shop.postpones.enqueue().status == "READY"
+    assert shop.postpones.enqueue(has_failed=True).errors[0].exception_class is OSError
 
 
 def test_the_context_is_complete(shop: Any) -> None:

@@ -18,9 +18,7 @@ from django.utils.module_loading import module_has_submodule
 
 from coterie.django.compat import base
 
-HINT = (
-    'define it in the module "tasks" of an installed app, or add its module to the option MODULES'
-)
+HINT = 'define it at the top level of the module "tasks" of an installed app, or add its module to the option MODULES'
 
 _IMPORTS_TASKS = re.compile(
     rb"^[ \t]*(?:(?:from|import) +django[._]tasks\b|from +django +import +(?:\([^)]*|.*)\btasks\b)",

@@ -21,10 +21,11 @@ from django.db import transaction
 from django.utils import timezone
 from django.utils.functional import SimpleLazyObject
 
-from coterie.client.jobs import ending_of
+from coterie.client.jobs import ending_of, limit_retries
 from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job
 from coterie.client.sync.mixins import inner_of
+from coterie.client.workers.calls import Plan
 from coterie.client.workers.decisions import Ended, Rules, decide, ended_by
 from coterie.django import results
 from coterie.django.compat import Status, exceptions, normalize_json, signals
@@ -38,6 +39,7 @@ _RESULTS: dict[str, Any] = {}
 # By their number. A rollback drops the callbacks of a task, and thereby removes the task from here.
 _UNCOMMITTED: WeakValueDictionary[int, _Uncommitted] = WeakValueDictionary()
 _NUMBERS = count()
+_ONE_RUN = Rules(is_last=True)
 
 
 class _CurrentTest:
@@ -172,7 +174,7 @@ def _run(sender: type, result: Any) -> None:
         ended = ended_by(error)
     if jobs and (status := _status_set_by(jobs[0])):
         _update(result, status=status)
-    elif decide(ended, Rules(is_last=True)) == "done":
+    elif decide(ended, _ONE_RUN) == "done":
         done = _update(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
         signals.task_finished.send(sender, task_result=results.with_value(done, ended.result))
     elif ended.error is not None:
@@ -185,6 +187,7 @@ def _reserve(task: Any, jobs: list[Job]) -> Job:
     tube = shared_node.client().tube(f"test/{secrets.token_hex(8)}")
     tube.put("", name=task.module_path, ttr="1d")
     jobs += tube.reserve()
+    limit_retries(inner_of(jobs[0]), Plan(task.func, rules=_ONE_RUN).may_retry)
     return jobs[0]
 
 

@@ -106,6 +106,7 @@ class _Tasks:
         rules = Rules(
             has_retry=runs <= options.retries,
             has_rerun=runs < max(HINDERED_RUNS, options.retries + 1),
+            has_own_retry=runs <= options.retries,
             is_last=runs == job.max_failures,
         )
         limit_ms = optional_ms(options.time_limit, "TIME_LIMIT")

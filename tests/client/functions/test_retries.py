@@ -70,6 +70,17 @@ def test_a_job_from_another_language_follows_its_function(
     assert runs_until_failed(coterie, app, job) == runs
 
 
+def test_a_release_with_an_error_asks_for_retries(coterie: VirtualCluster) -> None:
+    calls = []
+    app = App("shop", on_given_up=lambda job, *_: calls.append(job.attempt))
+
+    @app.job
+    async def waits() -> None:
+        await app.current_job().release(error=OSError(), delay="1m")
+
+    assert (runs_until_failed(coterie, app, waits.put().job), calls) == (25, [25])
+
+
 def test_an_ordered_group_stops_at_the_first_exception() -> None:
     app = App("shop")
     (tube := app.client.tube("shop")).configure(group_limit=1)

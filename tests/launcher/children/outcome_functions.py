@@ -119,3 +119,9 @@ async def postpones_async(context):
     if context.job.attempt == 1:
         await context.job.release(delay="1h")
     return context.job.id
+
+
+@job
+def asks_for_a_retry(context=None):
+    found = context.job if context else coterie.App("default").current_job()
+    found.release(error=OSError("down"), delay="1m")

@@ -187,3 +187,17 @@ def test_a_task_postpones_itself_without_a_failure_or_a_signal(
     coterie.advance("1h")
     project.burst(*options)
     assert (project.result(job), len(project.pids("SUCCESSFUL"))) == (job, 1)
+
+
+@each_pool
+def test_a_release_with_an_error_uses_a_retry_and_raises_if_none_is_left(
+    project: Project, coterie: VirtualCluster, options: list[str]
+) -> None:
+    job, limits = project.put("asks_for_a_retry"), {"MAX_FAILURES": "2", "RETRIES": "1"}
+    project.burst(*options, **limits)
+    view = project.tube.job(job)
+    assert (view.state, view.time_left_ms, given_up(project)) == ("retrying", 60_000, [])
+    coterie.advance("1m")
+    project.burst(*options, **limits)
+    view = project.tube.job(job)
+    assert (view.state, view.failures, given_up(project)) == ("failed", 2, ["OSError {}"])

@@ -58,12 +58,14 @@ class Rules(NamedTuple):
     Attributes:
         has_retry: the function's own error or its time limit may be retried.
         has_rerun: a function that was hindered may be retried.
+        has_own_retry: the function may ask for a retry itself, by a release with an error.
         is_last: no failure is retried. By default, the cluster applies that limit.
         is_endless: the function may have no end of its own, so a return after an interruption does not finish its work.
     """
 
     has_retry: bool = True
     has_rerun: bool = True
+    has_own_retry: bool = True
     is_last: bool = False
     is_endless: bool = False
 

@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from coterie.api.limits import TRACEBACK_LENGTH_MAX
-from coterie.client.jobs import AsyncJob, end_job, reservation_of
+from coterie.client.jobs import AsyncJob, end_job, has_retry, reservation_of
 from coterie.client.leases.held import hold_of
 from coterie.client.leases.holds import Interruption
 from coterie.client.rpc.clock import now_ms
@@ -32,6 +32,7 @@ from coterie.launcher.children.messages import (
     Answer,
     Conclusion,
     End,
+    HasRetry,
     Outcome,
     Question,
     Raised,
@@ -246,6 +247,8 @@ class ChildAttempt:
         match question:
             case Touch():
                 return await job.touch()
+            case HasRetry():
+                return await has_retry(job)
             case End() if self._interruption is None:
                 return await end_job(job, question.operation, question.fields)
             case End():

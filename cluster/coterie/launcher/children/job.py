@@ -16,7 +16,15 @@ from coterie.client.leases.lease import Lease
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Operation
 from coterie.errors import LockLost
-from coterie.launcher.children.messages import End, GetStatus, Question, Status, Touch, Work
+from coterie.launcher.children.messages import (
+    End,
+    GetStatus,
+    HasRetry,
+    Question,
+    Status,
+    Touch,
+    Work,
+)
 
 Ask: TypeAlias = Callable[["ChildHold", Question], Any]
 """Returns the parent's answer, or raises its error."""
@@ -134,6 +142,9 @@ class ChildJob(AsyncJob):
 
     def _begin(self, *_: object) -> None:
         """Do nothing: the parent has begun the hold."""
+
+    async def _has_retry(self) -> bool:
+        return self._hold.grant is None or await asyncio.to_thread(self._hold.ask, HasRetry())
 
     async def _end_with(self, operation: Operation[Any], **fields: object) -> Any:
         self._check_not_ended()
