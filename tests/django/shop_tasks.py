@@ -63,8 +63,13 @@ def ends_its_job(context: Any, method: str, options: dict[str, Any]) -> int:
 
 
 @tasks.task(takes_context=True)
-async def postpones(context: Any, has_failed: bool = False) -> None:
-    await context.job.release(delay="1h", error=OSError() if has_failed else None)
+async def postpones(context: Any) -> None:
+    await context.job.release(delay="1h")
+
+
+@tasks.task(takes_context=True)
+def asks_for_a_retry(context: Any) -> None:
+    context.job.release(delay="1h", error=OSError())
 
 
 @tasks.task(takes_context=True)

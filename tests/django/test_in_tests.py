@@ -122,7 +122,15 @@ def test_a_task_has_a_job_and_may_change_its_arguments(
 
 def test_an_async_task_awaits_its_job(shop: Any) -> None:
     assert shop.postpones.enqueue().status == "READY"
-    assert shop.postpones.enqueue(has_failed=True).errors[0].exception_class is OSError
+
+
+def test_a_task_has_no_retry(shop: Any) -> None:
+    assert shop.asks_for_a_retry.enqueue().errors[0].exception_class is OSError
+
+
+def test_a_result_that_is_too_large_fails_as_in_a_worker(shop: Any) -> None:
+    assert shop.value.enqueue("long").status == "SUCCESSFUL"
+    assert "too large" in shop.value.enqueue("noise").errors[0].traceback
 
 
 def test_the_context_is_complete(shop: Any) -> None:

@@ -167,7 +167,10 @@ def _run(sender: type, result: Any) -> None:
     args, kwargs = deepcopy((result.args, result.kwargs))
     try:
         value = task.call(*[context] * task.takes_context, *args, **kwargs)
-        ended = Ended("returned", result=normalize_json(value))
+        done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
+        # As in a worker, a value that is too large is an error.
+        results.job_result(results.with_value(done, normalize_json(value)))
+        ended = Ended("returned", result=done)
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # noqa: BLE001 - it is the outcome
@@ -175,8 +178,7 @@ def _run(sender: type, result: Any) -> None:
     if jobs and (status := _status_set_by(jobs[0])):
         _update(result, status=status)
     elif decide(ended, _ONE_RUN) == "done":
-        done = _update(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
-        signals.task_finished.send(sender, task_result=results.with_value(done, ended.result))
+        signals.task_finished.send(sender, task_result=_store(result, ended.result))
     elif ended.error is not None:
         failed = _store(result, results.failed(result, ended.error))
         send_failure(signals.task_finished.send, sender, failed, ended.error)

@@ -100,7 +100,7 @@ class _Tasks:
             running = result or self._running_result(handle_for(Job, job, self._client), call)
             self._report_failure(running, error)
             if not (is_logged or _prints_errors(signals.logger)):
-                LOG.error("%s has failed, and is not retried", job, exc_info=error)
+                LOG.error("%s has failed, and is given up", job, exc_info=error)
 
         runs = job.failures + 1
         rules = Rules(

@@ -132,7 +132,8 @@ def test_a_broken_hook_is_logged_and_the_job_still_fails(
     project.burst(*options, ON_GIVEN_UP=hook)
     view = project.tube.job(broken)
     assert (view.state, view.attempts, view.last_error.type) == ("failed", 1, "KeyError")
-    assert project.tube.job(healthy).state == "done"
+    view = project.tube.job(healthy)
+    assert (view.state, view.attempts) == ("done", 1)
     # On a slow machine, the short limit can end Django's own receiver, which comes first.
     assert len(given_up(project)) <= 1
     assert text in project.log

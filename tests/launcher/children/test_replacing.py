@@ -47,8 +47,9 @@ def test_a_child_is_replaced_above_some_memory(project: Project) -> None:
     ("options", "text"),
     [
         (["--threads", "--max-jobs-per-child", "2"], "--threads"),
-        (["--max-jobs-per-child", "0"], "-per-child"),
+        (["--max-jobs-per-child", "0"], "child"),
         (["--max-memory-per-child", "much"], "much"),
+        (["--max-memory-per-child", "200000"], "add a unit"),
     ],
 )
 def test_invalid_options_are_refused(project: Project, options: list[str], text: str) -> None:

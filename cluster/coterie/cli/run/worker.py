@@ -134,7 +134,8 @@ def command(
         children.serve(found.worker())
         return
     service = _service_for(target, found, tubes, concurrency, max_run_ms)
-    limits = ChildLimits(max_jobs_per_child, max_memory_per_child)
+    with _as_usage_error():
+        limits = ChildLimits(max_jobs_per_child, max_memory_per_child).checked()
     if isinstance(found, App) and not threads:
         children.use_children(service, folder, environ, limits)
     elif limits != ChildLimits():

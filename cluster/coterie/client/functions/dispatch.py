@@ -142,7 +142,7 @@ class _Functions:
         is_logged: bool,
     ) -> object:
         if not is_logged:
-            LOG.error("%s has failed, and is not retried", job, exc_info=error)
+            LOG.error("%s has failed, and is given up", job, exc_info=error)
         is_async = inspect.iscoroutinefunction(on_given_up)
         current = job if is_async else handle_for(Job, job, self._client)
         # From the body, because the function may have changed its arguments.
@@ -180,8 +180,6 @@ def _result_for(job: AsyncJob, result: object) -> object:
         result_of(stored := result if isinstance(result, bytes) else json_of(result))
     except (TypeError, ValueError, RecursionError) as error:
         # The work is done, and must not be repeated. But its reader must not take None for the result.
-        error.add_note(
-            "The function has returned, but its job is kept, and cannot store this result."
-        )
-        return Ended("unrepeatable", error)
+        kind = TypeError if isinstance(error, TypeError) else ValueError
+        return Ended("unrepeatable", kind(f"cannot store the function's return value: {error}"))
     return stored

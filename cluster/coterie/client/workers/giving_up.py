@@ -39,7 +39,7 @@ async def call_with_limit(
     finally:
         exiting.cancel()
         if task.cancel():
-            text = "%s is given up, although the code for that case has not ended after %.0fs"
+            text = "%s is given up, although on_given_up or task_finished has not ended after %.0fs"
             LOG.error(text, job, supervisor.loop.time() - began)
 
 
@@ -70,4 +70,4 @@ async def call_in_thread(
 
 def log_broken(job: AsyncJob, error: BaseException) -> None:
     """Log the error of `on_give_up`."""
-    LOG.error("%s is given up, and the code for that case has failed too", job, exc_info=error)
+    LOG.error("%s is given up, but on_given_up or task_finished has failed", job, exc_info=error)

@@ -29,14 +29,17 @@ class Failure(NamedTuple):
         assert stored is not None
         # For example, its class is local, or it has an open file.
         with suppress(Exception):
-            pickled = pickle.dumps(error) if with_copy else b""
+            pickled = pickle.dumps((error, error.args)) if with_copy else b""
         fitting = pickled if len(pickled) <= PICKLE_BYTES_MAX else b""
         return cls(stored["type"], stored["message"], traceback_of(error), fitting)
 
     def exception(self) -> BaseException:
         """Return a copy of the exception, or else a `RuntimeError`. Its note has the original traceback."""
+        error: BaseException
         try:
-            error: BaseException = pickle.loads(self.pickled)  # noqa: S301 - from a process of this worker
+            error, args = pickle.loads(self.pickled)  # noqa: S301 - from a process of this worker
+            # Pickle passes the finished message to the constructor, which may format it again.
+            error.args = args
         except Exception:  # noqa: BLE001 - the constructor of its class may raise anything
             error = RuntimeError(f"{self.type}: {self.message}")
         if self.traceback:

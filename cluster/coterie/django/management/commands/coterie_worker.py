@@ -53,7 +53,7 @@ class Command(BackendCommand):
         add("--max-tasks", type=int, help="exit after this number of attempts")
         add(
             "--max-tasks-per-child",
-            type=_positive,
+            type=int,
             help="replace a child process after this number of attempts",
         )
         add(
@@ -105,7 +105,7 @@ class Command(BackendCommand):
             worker_output.log_in_background()
         limits = ChildLimits(options["max_tasks_per_child"], options["max_memory_per_child"])
         if not options["threads"]:
-            self._use_children(worker, limits)
+            self._use_children(worker, limits.checked())
         elif limits != ChildLimits():
             raise CommandError("with --threads, there is no child to replace; use --max-tasks")
         # If the worker starts during an outage, it repeats this step. So the steps below find a cluster that responds.
@@ -138,12 +138,6 @@ class Command(BackendCommand):
         else:
             # A child would repeat the command line of the calling program, such as a test runner.
             children.log_threads("the worker was started with call_command")
-
-
-def _positive(text: str) -> int:
-    if not text.isdecimal() or not int(text):
-        raise ArgumentTypeError(f'invalid number: "{text}"; use 1 or more')
-    return int(text)
 
 
 def _size(text: str) -> int:
