@@ -28,14 +28,17 @@ def default_grace() -> Length | None:
     return GRACE if os.environ.get("KUBERNETES_SERVICE_HOST") or is_reloaded() else None
 
 
-class StopWatch:
+class StopMonitor:
     """Logs the jobs for which a stopped worker waits, and ends its wait `GRACE` after the last function."""
 
     def __init__(self, supervisor: Supervisor, name: str):
         self._supervisor, self._name = supervisor, name
         self._worked_at_s = supervisor.loop.time()
         self._line_at_s = self._worked_at_s + FIRST_LINE_S
-        supervisor.loop.call_later(CHECK_S, self._check)
+
+    def start(self) -> None:
+        """Check the worker regularly, until its functions are interrupted or it has ended."""
+        self._supervisor.loop.call_later(CHECK_S, self._check)
 
     def _check(self) -> None:
         supervisor, now_s = self._supervisor, self._supervisor.loop.time()
@@ -51,4 +54,4 @@ class StopWatch:
                 LOG.warning(text, self._name, first_few(jobs, 10))
         elif now_s - self._worked_at_s >= ms_of(GRACE) / 1_000:
             supervisor.drain(0)
-        supervisor.loop.call_later(CHECK_S, self._check)
+        self.start()
