@@ -1,4 +1,4 @@
-"""Each test runs for an app and for Django."""
+"""Each test runs for an app and for Django. Both have the same worker, and Django starts slowly, so its turn is long."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from coterie.testing import VirtualCluster
-from tests.launcher.children.project import KINDS, Project
+from tests.launcher.children.project import Project
 
 
-@pytest.fixture(params=KINDS)
+@pytest.fixture(params=["app", pytest.param("django", marks=pytest.mark.long)])
 def project(
     request: pytest.FixtureRequest, tmp_path: Path, coterie: VirtualCluster
 ) -> Iterator[Project]:

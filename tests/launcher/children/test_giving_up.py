@@ -75,6 +75,7 @@ def test_a_failure_that_is_not_the_fault_of_the_function_gets_three_runs(
     assert kinds == ["ChildProcessError", "Definite", "PutIncomplete"]
 
 
+@pytest.mark.long
 def test_an_explicit_number_also_limits_these_failures(
     project: Project, coterie: VirtualCluster
 ) -> None:
@@ -93,6 +94,7 @@ def test_after_a_time_limit_the_hook_runs_in_a_new_child_and_gets_the_lock(
     assert len(project.pids("locked again")) == 1
 
 
+@pytest.mark.long
 def test_a_new_child_gets_a_copy_of_the_error(project: Project) -> None:
     jobs = project.put("fails_beside_a_thread"), project.put("fails_with_a_local_class")
     project.burst(KILL_AFTER_MS="300")
@@ -123,6 +125,7 @@ def test_the_job_stays_reserved_during_the_hook(project: Project, options: list[
         (["--threads"], "waits", "has not ended after"),
     ],
 )
+@pytest.mark.long
 def test_a_broken_hook_is_logged_and_the_job_still_fails(
     project: Project, options: list[str], hook: str, text: str
 ) -> None:

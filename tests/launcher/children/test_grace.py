@@ -61,6 +61,7 @@ def test_in_kubernetes_a_stop_has_a_limit(project: Project) -> None:
 
 
 @pytest.mark.parametrize("options", [[], ["--grace", "1h"]], ids=["default", "an hour"])
+@pytest.mark.long
 def test_in_an_outage_a_stop_ends_soon_after_the_last_function(
     project: Project, coterie: VirtualCluster, options: list[str]
 ) -> None:
