@@ -150,3 +150,13 @@ def test_on_given_up_is_not_called_if_the_function_ends_its_job_itself() -> None
 def test_an_invalid_option_is_refused_at_the_import(options: Any, text: str) -> None:
     with pytest.raises((TypeError, ValueError), match=text):
         App("shop", **options)
+
+
+@pytest.mark.parametrize("value", [float("nan"), {"means": [None, float("inf")]}])
+def test_a_result_with_a_number_that_json_lacks_gives_the_job_up(value: object) -> None:
+    app = App("shop")
+    job = app.job(name="mean", keep="1h")(lambda: value).put().job
+    app.worker(burst=True).run()
+    view = app.client.tube("shop").job(job)
+    assert (view.state, view.attempts) == ("failed", 1)
+    assert "cannot store the function's return value" in view.last_error.message

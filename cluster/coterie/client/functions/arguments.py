@@ -10,6 +10,7 @@ unless it is a JSON value that its annotation converts, such as text for a UUID.
 from __future__ import annotations
 
 import inspect
+import json
 import typing
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -161,6 +162,17 @@ class Arguments:
 def json_of(value: object) -> Any:
     """Return an argument or a result as a JSON value, or raise `TypeError` or `ValueError`."""
     return msgspec.json.decode(msgspec.json.encode(value, enc_hook=_encode_other))
+
+
+def result_json_of(value: object) -> Any:
+    """Do the same as `json_of`, but refuse NaN and infinity, which msgspec would turn into null."""
+    converted = json_of(value)
+    # Only the numbers matter here, and they include subclasses such as those of NumPy.
+    plain = msgspec.to_builtins(
+        value, enc_hook=lambda each: float(each) if isinstance(each, float) else None
+    )
+    json.dumps(plain, allow_nan=False)
+    return converted
 
 
 def _lost_member(sent: Any, kept: Any) -> str | None:

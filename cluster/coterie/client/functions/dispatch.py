@@ -15,7 +15,7 @@ from typing import Any
 
 from coterie.api.schema.durations import ms_of
 from coterie.client.aio import connection_of
-from coterie.client.functions.arguments import json_of
+from coterie.client.functions.arguments import result_json_of
 from coterie.client.functions.definitions import Definition
 from coterie.client.functions.hooks import Hook, OnGivenUp, with_hook
 from coterie.client.functions.retries import rules_of
@@ -177,7 +177,7 @@ def _result_for(job: AsyncJob, result: object) -> object:
     if result is None or not job.is_kept or hold_of(job).grant is None:
         return None
     try:
-        result_of(stored := result if isinstance(result, bytes) else json_of(result))
+        result_of(stored := result if isinstance(result, bytes) else result_json_of(result))
     except (TypeError, ValueError, RecursionError) as error:
         # The work is done, and must not be repeated. But its reader must not take None for the result.
         kind = TypeError if isinstance(error, TypeError) else ValueError
