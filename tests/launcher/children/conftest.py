@@ -1,4 +1,4 @@
-"""Each test runs for an app and for Django. Both have the same worker, and Django starts slowly, so its turn is long."""
+"""Each test runs for an app and for Django. Django starts slowly, so its runs have the mark `long`."""
 
 from __future__ import annotations
 

@@ -105,3 +105,18 @@ def test_a_job_that_fails_in_an_outage_is_given_up_once_after_it(
     view = project.tube.job(job, wait="1m")
     assert (view.state, view.attempts, view.last_error.type) == ("failed", 1, "KeyError")
     assert sum(name.startswith("given up") for name, _ in project.events()) == 1
+
+
+@pytest.mark.parametrize("project", KINDS, indirect=True)
+def test_the_hook_runs_once_if_the_leader_dies_during_it(
+    project: Project, coterie_fresh_cluster: ProcessCluster
+) -> None:
+    project.load(outcome_functions)
+    job = project.put("fails")
+    project.start(ON_GIVEN_UP="waits")
+    project.pids("given up KeyError {}", 1)
+    coterie_fresh_cluster.kill()
+    project.open_gate()
+    view = project.tube.job(job, wait="1m")
+    assert (view.state, view.attempts) == ("failed", 1)
+    assert len(project.pids("given up KeyError {}")) == 1
