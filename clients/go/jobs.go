@@ -225,7 +225,6 @@ func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, err
 	if err == nil && ctx.Err() == nil {
 		return reserved.Jobs, nil
 	}
-	// Jobs that no handler gets would otherwise wait for the end of their TTR.
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	if !isDefinite(err) {
@@ -233,6 +232,11 @@ func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, err
 		response, err := c.settle(cleanup, request, requestOf(op))
 		reserved, _ = decode(response, err, new(api.Reserved))
 	}
+	// These jobs count for the rate of their tube. After a release, they might wait for a whole period.
+	if reserved != nil && len(reserved.Jobs) > 0 && ctx.Err() == nil {
+		return reserved.Jobs, nil
+	}
+	// Jobs that no handler gets would otherwise wait for the end of their TTR.
 	if reserved != nil {
 		for _, job := range reserved.Jobs {
 			c.insist(cleanup, requestOf(api.ReleaseJob{Job: job.Job, Token: job.Token}))

@@ -181,3 +181,30 @@
         *** *** ***
         postgres://ann:***@db:5432/shop postgres://db/shop?password=***&user=ann https://example.com:8080/@ann
       secret: unusual
+
+- name: job-of-a-late-response-is-started
+  rule: J5
+  each: [transport]
+  steps:
+    - {do: connect, timeout_ms: 3000}
+    - {cluster: PUT /v1/tubes/$name, body: {rate: {limit: 1, per: 1h}}}
+    - {do: put, tube: $name, body: first, ttr_ms: 300000, as: put}
+    # The reserve takes effect, but the client gives it up: its wait is at most 20 s.
+    - {fault: drop_response, match: /reserve, times: all}
+    - {do: work, tube: $name, concurrency: 1}
+    - {triggered: drop_response}
+    - {no_event: started, for_ms: 25000}
+    - {resume: drop_response}
+    - {event: started, expect: {job: $put.job}}
+    - {cluster: GET /v1/jobs/$put.job, expect: {attempts: 1, releases: 0}}
+
+- name: job-of-a-reserve-that-ends-with-an-error-is-started
+  rule: J5
+  steps:
+    - {cluster: PUT /v1/tubes/$name, body: {rate: {limit: 1, per: 1h}}}
+    - {do: put, tube: $name, body: first, ttr_ms: 300000, as: put}
+    - {fault: drop_response, match: /reserve}
+    - {fault: respond, match: /reserve, status: 500}
+    - {do: work, tube: $name, concurrency: 1}
+    - {event: started, expect: {job: $put.job}}
+    - {cluster: GET /v1/jobs/$put.job, expect: {attempts: 1, releases: 0}}

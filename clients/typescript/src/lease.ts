@@ -3,6 +3,7 @@ import type { Operation } from "./operations.js";
 import type { Connection, Result } from "./rpc/connection.js";
 import { onAbort, Scope } from "./signals.js";
 import { after, now } from "./time.js";
+import { BLOCKED_MS, renewals } from "./turns.js";
 
 /** Timers do not count the time in which the machine sleeps, so the clock is read this often. */
 const CLOCK_CHECK_MS = 250;
@@ -77,6 +78,11 @@ export class Lease {
     return !this.ended.aborted;
   }
 
+  /** Return whether a blocked event loop has kept it from starting a renewal. */
+  isOverdue(): boolean {
+    return !this.#isRenewing && now() > this.#renewAt + BLOCKED_MS;
+  }
+
   /** Renew it without delay; if a renewal is in progress, after that one. */
   renewNow(): void {
     this.#isRenewalDue = true;
@@ -90,7 +96,10 @@ export class Lease {
   /** End the lease or renew it, if the time for that has come. */
   #check(): void {
     if (!this.isHeld()) return;
-    if (!this.#isRenewing && (this.#isRenewalDue || now() >= this.#renewAt)) void this.#renew();
+    if (!this.#isRenewing && (this.#isRenewalDue || now() >= this.#renewAt)) {
+      const renewal = this.#renew().finally(() => renewals.delete(renewal));
+      renewals.add(renewal);
+    }
     this.#setTimer();
   }
 

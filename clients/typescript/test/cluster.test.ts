@@ -512,3 +512,20 @@ test("the deletes of one moment and the next reserve are one message", async (t)
   ]);
   assert.match(errors.join(), new RegExp(`^cannot end job ${id} [^,]*not_reserved$`));
 });
+
+for (const when of ["at once", "after an await"]) {
+  test(`each job runs once if twenty handlers block the event loop ${when}`, async () => {
+    await using client = new Client(patient);
+    const [tube, ttrMs, runs] = [`blocking-${when.length}`, 2500, [] as number[]];
+    await Promise.all(Array.from({ length: 20 }, (_, at) => client.put(tube, at, { ttrMs })));
+    async function block({ id }: Job): Promise<void> {
+      if (when === "after an await") await setTimeout(1);
+      runs.push(id);
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ttrMs / 5);
+    }
+    await using _ = client.worker(tube, block, { concurrency: 20 });
+    const count = async () => (await client.call("listJobs", { tube })).jobs.length;
+    await until(async () => runs.length > 20 || (await count()) === 0);
+    assert.equal(runs.length, 20);
+  });
+}

@@ -19,6 +19,7 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJobs,
     RetryJobs,
+    ReturnJob,
     SetTube,
 )
 from coterie.machine.machine import Machine
@@ -89,6 +90,34 @@ class TestRates:
         drive.machine = reloaded(drive.machine)
         assert drive.at(1_099) == []
         assert reserved(drive.at(1_100)[0])[0].job == 3
+
+    @pytest.mark.parametrize(
+        ("level", "end", "is_free"),
+        [(2, ReturnJob, True), (2, ReleaseJob, False), (1, ReturnJob, False)],
+    )
+    def test_only_a_reservation_that_was_not_delivered_does_not_count(self, level, end, is_free):
+        drive = Drive(Machine(level=level))
+        drive.one(SetTube("mail", rate=Rate(limit=2, per_ms=3_600_000)))
+        first, _ = held(drive), held(drive)
+        drive.one(ReserveJobs(MAIL, wait_ms=5_000))
+        drive.machine = reloaded(drive.machine)
+        assert len(drive.ask(end(*first), now_ms=1_000)) == 1 + is_free
+        drive.one(put())
+        assert taken(drive) == []
+
+    def test_a_returned_job_that_was_cancelled_frees_the_rate_for_a_waiter(self, drive):
+        drive.one(SetTube("mail", rate=Rate(limit=1, per_ms=3_600_000)))
+        job, token = held(drive)
+        drive.ask(put(), CancelJob(job, running=True), ReserveJobs(MAIL, wait_ms=5_000))
+        assert ids(list(reserved(drive.ask(ReturnJob(job, token))[-1]))) == [2]
+
+    def test_a_return_after_its_period_frees_no_later_start(self, drive):
+        drive.one(SetTube("mail", rate=Rate(limit=1, per_ms=1_000)))
+        first = held(drive)
+        drive.at(1_000)
+        held(drive)
+        drive.one(ReturnJob(*first))
+        assert taken(drive) == []
 
     def test_no_period_has_more_than_the_limit(self, drive: Drive, seed: int) -> None:
         """And busy workers get nearly all of it, with a state of a limited size."""

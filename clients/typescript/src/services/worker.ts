@@ -4,7 +4,7 @@ import { type Held, Hold, intervalMs, Lease } from "../lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "../operations.js";
 import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
 import { poll } from "../rpc/waits.js";
-import { onAbort, Scope, settled, sleep } from "../signals.js";
+import { abortable, onAbort, Scope, settled, sleep } from "../signals.js";
 import { now } from "../time.js";
 import { attemptError, type Attempts, type Outcome } from "./attempts.js";
 import { masked } from "./credentials.js";
@@ -54,7 +54,7 @@ export async function work<Body>(
   attempts: Attempts,
 ): Promise<void> {
   const { connection } = loop;
-  const running = new Set<Promise<void>>();
+  const running = new Map<Reservation, Promise<void>>();
   /** The reservations of those whose handlers have succeeded. */
   const deleting = new Set<Reservation>();
   /** The requests that end attempts. In an outage, they go on while new handlers run. */
@@ -62,8 +62,14 @@ export async function work<Body>(
   const deletes = new Deletes(connection);
   const { processName = "page" } = connection.platform;
   const worker = /:\d{4,}$/.test(processName) ? processName : processName + START;
+  /** Settled when the jobs of a reserve without a response are started or released. */
+  let late: Promise<unknown> | undefined;
+  let allTouchedAt = -Infinity;
 
   async function reserve(signal: Scope): Promise<void> {
+    // The jobs of a late response need the free capacity.
+    if (late) await abortable(late, signal);
+    late = undefined;
     // Short jobs end first, so that their deletes share a log entry with this reserve.
     await deletes.endOfTurn();
     // As many deletes as handlers may be in progress.
@@ -75,24 +81,29 @@ export async function work<Body>(
         operation: (wait) => operation("reserveFromTubes", { tubes, limit, wait, worker }),
         until: now() + WAIT_MS,
         signal,
-        onAbandoned: (outcome) =>
-          void connection.cleanUp(`release the jobs of ${loop.subject}`, releaseAll(outcome)),
+        onAbandoned: (outcome) => {
+          late = connection.cleanUp(`find the jobs of ${loop.subject}`, startLate(outcome));
+        },
       });
-      for (const reservation of body.jobs) {
-        const attempt = process(reservation, firstSentAt).finally(() => {
-          running.delete(attempt);
-          deleting.delete(reservation);
-          attempts.ended.wake();
-        });
-        running.add(attempt);
-      }
+      for (const reservation of body.jobs) start(reservation, firstSentAt);
     } catch (error) {
       if (!isProblem(error, "withdrawn", "grant_ended")) throw error;
     }
   }
 
-  async function releaseAll(outcome: Promise<Result<Reserved>>): Promise<void> {
+  function start(reservation: Reservation, sentAt: number): void {
+    const attempt = process(reservation, sentAt).finally(() => {
+      running.delete(reservation);
+      deleting.delete(reservation);
+      attempts.ended.wake();
+    });
+    running.set(reservation, attempt);
+  }
+
+  /** These jobs count for the rate of their tube. After a release, they might wait for a whole period. */
+  async function startLate(outcome: Promise<Result<Reserved>>): Promise<void> {
     const { jobs } = (await outcome).body;
+    if (!loop.stopping.aborted) return jobs.forEach((reservation) => start(reservation, -Infinity));
     await Promise.allSettled(
       jobs.map(({ job, token }) => connection.persist(operation("releaseJob", { job, token }))),
     );
@@ -126,6 +137,7 @@ export async function work<Body>(
       onAbort(lease.ended, () => void (ended.aborted || renewAfterLoss(reservation, ended, cancel)));
       outcome = await attempts.run(loop, hold, handler, job, { cancel });
       ended.abort();
+      if (lease.isOverdue()) touchAll(reservation);
       // The release of a cancelled job ignores its delay, and would free its group at once. So let it expire.
       if (outcome.is === "running" && cancel.aborted) return lease.lose("the client is closed");
       if (outcome.is === "done") {
@@ -175,6 +187,17 @@ export async function work<Body>(
       renewal,
       onRenewed: (touched) => touched.cancel_requested && cancel.abort(),
     });
+  }
+
+  /**
+   * Renew all jobs now, without a timer. Handlers that block after an `await` can follow each other in one turn of the
+   * event loop, in which no response is read either. So the leases may still be lost, but no other worker gets the jobs.
+   */
+  function touchAll({ ttr_ms }: Reservation): void {
+    if (now() - allTouchedAt < intervalMs(ttr_ms)) return;
+    allTouchedAt = now();
+    for (const { job, token } of running.keys())
+      connection.send(operation("touchJob", { job, token })).catch(() => undefined);
   }
 
   /**
@@ -249,6 +272,6 @@ export async function work<Body>(
   }
 
   await loop.repeat(reserve);
-  await Promise.all(running);
+  await Promise.all(running.values());
   await Promise.allSettled(ends);
 }

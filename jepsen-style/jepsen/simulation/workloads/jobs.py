@@ -14,6 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from coterie.api.failures import Failure
+from coterie.api.indirect import Undo
 from coterie.api.jobs import (
     CancelJob,
     CancelKey,
@@ -57,7 +58,7 @@ from coterie.api.jobs import (
     TubeSet,
     TubesKept,
 )
-from coterie.api.limits import JOB_DATE_MARGIN_MS
+from coterie.api.limits import JOB_DATE_MARGIN_MS, RATE_STEPS
 from coterie.api.schema.base import Command, Outcome
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
@@ -72,6 +73,7 @@ ORDERS = "orders"
 """The tube with groups and settings. Schedules put jobs into it too."""
 
 PERIOD_MS = 700
+STEP_MS = PERIOD_MS / RATE_STEPS
 REQUEST_LAW = "a requested cancel takes effect"
 
 
@@ -123,6 +125,7 @@ class Order:
     is_failed: bool = False
     is_scheduled: bool = False
     is_out_of_turn: bool = False
+    reserved_ms: int = 0
 
 
 @dataclass(slots=True)
@@ -154,6 +157,11 @@ class OrderRules:
             if isinstance(one.outcome, OneReserved)
             for grant in one.outcome.granted()
         }
+        returned = {
+            outcome.job
+            for command, outcome in _single_outcomes(entry)
+            if isinstance(command, ReturnJob | Undo) and isinstance(outcome, JobMoved)
+        }
         for event in entry.events:
             id = dict(event.more).get("job", 0)
             if (event.kind, event.what) == ("tube", "configured"):
@@ -170,6 +178,9 @@ class OrderRules:
                     if event.token not in by_id:
                         self._check_limits(entry, id, order)
                     self.starts += [entry.now_ms] if self.settings.rate else []
+                    order.reserved_ms = entry.now_ms
+                elif id in returned and order.is_reserved:
+                    self._uncount(order)
                 order.is_reserved, order.is_failed = (
                     event.what == "reserved",
                     event.what == "failed",
@@ -181,6 +192,11 @@ class OrderRules:
                     if order.keep_ms and event.what != "purged":
                         self._keep(id, commands.get((JobDeleted, id)), entry.now_ms + order.keep_ms)
         self._compare(entry)
+
+    def _uncount(self, order: Order) -> None:
+        # If the tube got its rate after the reservation, the machine may take another one of the same step.
+        if later := [at_ms for at_ms in self.starts if 0 <= at_ms - order.reserved_ms <= STEP_MS]:
+            self.starts.remove(later[0])
 
     def _check_limits(self, entry: Entry, id: int, order: Order) -> None:
         complain, limit, rate = self.checker.complain, self.settings.group_limit, self.settings.rate

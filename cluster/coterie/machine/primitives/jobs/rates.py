@@ -7,6 +7,7 @@ All of them count until a period after the last one, so no period ever has more 
 from __future__ import annotations
 
 from coterie.api import limits
+from coterie.api.jobs import Rate
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TUBE_RATE
 from coterie.machine.primitives.jobs.tubes import RateTimer, Tube
@@ -20,12 +21,27 @@ def count(core: Core, tube: Tube) -> None:
     starts = [start for start in tube.starts if start[0] + per_ms > now_ms]
     number = 1
     # After a change of the period, there may be more steps.
-    if starts and (
-        len(starts) > steps or starts[-1][0] * steps // per_ms == now_ms * steps // per_ms
-    ):
+    if starts and (len(starts) > steps or _step_of(starts[-1][0], rate) == _step_of(now_ms, rate)):
         number += starts.pop()[1]
     tube.starts = (*starts, (now_ms, number))
     throttle(core, tube)
+
+
+def uncount(core: Core, tube: Tube, since_ms: int) -> None:
+    """Stop counting the reservation of this time, unless its period is over. The tube has a rate."""
+    rate, starts = tube.settings.rate, tube.starts
+    assert rate is not None
+    core.budget.spend(1 + len(starts) // 2)
+    for index, (at_ms, number) in enumerate(starts):
+        if at_ms >= since_ms and _step_of(at_ms, rate) == _step_of(since_ms, rate):
+            others = ((at_ms, number - 1),) if number > 1 else ()
+            tube.starts = (*starts[:index], *others, *starts[index + 1 :])
+            throttle(core, tube)
+            return
+
+
+def _step_of(at_ms: int, rate: Rate) -> int:
+    return at_ms * limits.RATE_STEPS // rate.per_ms
 
 
 def throttle(core: Core, tube: Tube) -> None:

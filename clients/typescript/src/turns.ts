@@ -1,0 +1,34 @@
+/**
+ * Gives renewals their turn between handlers that block the event loop.
+ *
+ * Twenty handlers that start in one turn, and each block for a fifth of the TTR, would let all their jobs expire. All
+ * clients of a process share its event loop, so they also share this state.
+ */
+
+import { settled, sleep } from "./signals.js";
+import { now } from "./time.js";
+
+/** A timer that is this late shows that the event loop was blocked. */
+export const BLOCKED_MS = 50;
+/** In an outage, a renewal has no response. */
+const RENEWALS_WAIT_MS = 1000;
+
+/** The renewals in progress. */
+export const renewals = new Set<Promise<unknown>>();
+let turn: { beganAt: number; ended: Promise<void> } | undefined;
+
+/** If the event loop was blocked since an earlier handler has started, return what the next one has to wait for. */
+export function blockedTurn(): Promise<void> | undefined {
+  turn ??= { beganAt: now(), ended: endTurn(now()) };
+  return now() - turn.beganAt > BLOCKED_MS ? turn.ended : undefined;
+}
+
+async function endTurn(beganAt: number): Promise<void> {
+  await sleep(0);
+  if (now() - beganAt > BLOCKED_MS) {
+    // The timers of the leases were due later than ours.
+    await sleep(0);
+    await settled(Promise.all(renewals), RENEWALS_WAIT_MS);
+  }
+  turn = undefined;
+}
