@@ -74,7 +74,7 @@ func (c *Client) do(ctx context.Context, request api.Request, timeout time.Durat
 	}
 	if isWindowed {
 		p := c.window.add(m)
-		defer func() { c.window.leave(p, wasServed(err)) }()
+		defer func() { c.window.leave(p, err) }()
 		if timeout, err = c.waitForPlace(ctx, p, timeout); err != nil {
 			return nil, err
 		}

@@ -154,7 +154,7 @@ func (c *Client) sendCombined(g *combinedPuts) {
 			err = c.sendWaiting(ctx, g, timeout)
 		}
 	}
-	c.window.leave(p, wasServed(err))
+	c.window.leave(p, err)
 	if isCausedByOneJob(err) {
 		err = errAlone
 	}

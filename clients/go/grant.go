@@ -157,7 +157,7 @@ func (c *Client) cleanUp(giveBack func(after time.Duration) error) {
 	p := c.acquireWindow.force()
 	leave := sync.OnceFunc(func() {
 		c.acquires.Add(-1)
-		c.acquireWindow.leave(p, false)
+		c.acquireWindow.leave(p, nil)
 	})
 	defer leave()
 	// A release that is refused for ever must not block all acquires.
@@ -213,7 +213,7 @@ func (s *Session) sendFirstPoll(ctx context.Context, w want, grant *Grant, longe
 		return s.sendPoll(ctx, w, grant, longest)
 	}
 	p := c.acquireWindow.add(message{})
-	defer func() { c.acquireWindow.leave(p, wasServed(err)) }()
+	defer func() { c.acquireWindow.leave(p, err) }()
 	// Half of the timeout is kept for the request. Under overload, all would otherwise be sent too late.
 	limit := min(w.left(), waitMax) + c.config.Timeout/2
 	queued, cancel := context.WithTimeoutCause(ctx, limit, ErrUnavailable)

@@ -59,7 +59,7 @@ func TestAQueuedCallEndsWithoutEffect(t *testing.T) {
 			put := message{operation: "putJob", params: map[string]string{"tube": "a"}}
 			c.window.add(put)
 			for range windowPlaces - 1 {
-				c.window.leave(c.window.add(put), true)
+				c.window.leave(c.window.add(put), nil)
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()

@@ -204,7 +204,7 @@
     - {cluster: PUT /v1/tubes/$name, body: {rate: {limit: 1, per: 1h}}}
     - {do: put, tube: $name, body: first, ttr_ms: 300000, as: put}
     - {fault: drop_response, match: /reserve}
-    - {fault: respond, match: /reserve, status: 500}
+    - {fault: respond, match: /reserve, code: internal}
     - {do: work, tube: $name, concurrency: 1}
     - {event: started, expect: {job: $put.job}}
     - {cluster: GET /v1/jobs/$put.job, expect: {attempts: 1, releases: 0}}

@@ -5,13 +5,17 @@
  * clients of a process share its event loop, so they also share this state.
  */
 
-import { settled, sleep } from "./signals.js";
+import { settled } from "./signals.js";
 import { now } from "./time.js";
 
 /** A timer that is this late shows that the event loop was blocked. */
 export const BLOCKED_MS = 50;
 /** In an outage, a renewal has no response. */
 const RENEWALS_WAIT_MS = 1000;
+
+/** The fake timers of a program's test may never fire, and its later workers would then wait forever. */
+const realTimeout = setTimeout;
+const nextTimers = () => new Promise((resolve) => realTimeout(resolve, 0));
 
 /** The renewals in progress. */
 export const renewals = new Set<Promise<unknown>>();
@@ -24,10 +28,10 @@ export function blockedTurn(): Promise<void> | undefined {
 }
 
 async function endTurn(beganAt: number): Promise<void> {
-  await sleep(0);
+  await nextTimers();
   if (now() - beganAt > BLOCKED_MS) {
     // The timers of the leases were due later than ours.
-    await sleep(0);
+    await nextTimers();
     await settled(Promise.all(renewals), RENEWALS_WAIT_MS);
   }
   turn = undefined;

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextvars import ContextVar
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from pathlib import Path
 from typing import Final, NamedTuple
 from unittest import mock
 
@@ -17,7 +18,7 @@ from coterie.client.rpc.slots import Slots, process_slots
 from coterie.launcher import processes
 from jepsen.drills.application import Application
 from jepsen.drills.sites import Site
-from jepsen.tools import go_programs
+from jepsen.tools import go_programs, node_programs
 
 _SLOTS: Final = ContextVar[Slots]("slots")
 
@@ -121,12 +122,21 @@ def bulk_worker(site: Site) -> contextlib.AbstractAsyncContextManager[object]:
     )
 
 
+def flood_command(sdk: str) -> list[object]:
+    """Build the flood of an SDK, and return its command."""
+    if sdk == "Go":
+        return [go_programs.build_package(go_programs.CLIENT, "./internal/flood", "go-flood")]
+    if sdk == "TypeScript":
+        return ["node", node_programs.client() / "dist/test/flood.js"]
+    return [sys.executable, Path(__file__).with_name("flood.py")]
+
+
 @contextlib.asynccontextmanager
-async def flood(site: Site, mode: str, *rates: float) -> AsyncIterator[list[Outcomes]]:
-    """Run `clients/go/internal/flood`, and collect the outcomes of each second. Python could not send that much."""
-    program = await asyncio.to_thread(
-        go_programs.build_package, go_programs.CLIENT, "./internal/flood", "go-flood"
-    )
+async def flood(
+    site: Site, mode: str, *numbers: float, sdk: str = "Go"
+) -> AsyncIterator[list[Outcomes]]:
+    """Run `clients/go/internal/flood`, and collect the outcomes of each second. The other SDKs cannot send that much."""
+    command = await asyncio.to_thread(flood_command, sdk)
     seconds: list[Outcomes] = []
 
     async def collect(lines: asyncio.StreamReader) -> None:
@@ -134,15 +144,15 @@ async def flood(site: Site, mode: str, *rates: float) -> AsyncIterator[list[Outc
             seconds.append(Outcomes(*map(int, line.split())))
 
     pipe = asyncio.subprocess.PIPE
-    async with running(site, program, mode, *map(round, rates), stdout=pipe) as process:
+    async with running(site, *command, mode, *map(round, numbers), stdout=pipe) as process:
         assert process.stdout is not None
         collecting = asyncio.create_task(collect(process.stdout))
         yield seconds
     await collecting
 
 
-async def capacity(site: Site) -> float:
+async def capacity(site: Site, sdk: str = "Go") -> float:
     """Return the calls per second that patient callers achieve."""
-    async with flood(site, "patient") as seconds:
+    async with flood(site, "patient", sdk=sdk) as seconds:
         await asyncio.sleep(10)
     return total(seconds[2:]).done / len(seconds[2:])

@@ -318,7 +318,9 @@ async def overload(drill: Drill) -> None:
     """Callers send three times the capacity for a minute, give up after 0.5 s, and retry twice."""
     async with drill.cause():
         capacity = await loads.capacity(drill.site)
-        async with loads.flood(drill.site, "impatient", 3 * capacity, capacity / 3) as seconds:
+        async with loads.flood(
+            drill.site, "impatient", 3 * capacity, 60, capacity / 3, 600
+        ) as seconds:
             noticing = drill.app.spawn(drill.notice("overloaded", "is overloaded"))
             await asyncio.sleep(60)
             ended = drill.app.now()
@@ -335,6 +337,26 @@ async def overload(drill: Drill) -> None:
         f"The capacity was {capacity:.0f} calls a second. Under overload, {loads.total(seconds[:60]).done / 60:.0f} succeeded.",
         f"Afterwards, a third of the capacity was not served in {len(slow)} of 60 seconds.",
     )
+
+
+async def overload_ends(drill: Drill) -> None:
+    """With each SDK, such callers send three times the capacity for 6 s, and then half of it."""
+    async with drill.cause():
+        for sdk in "Go", "TypeScript", "Python":
+            half = await loads.capacity(drill.site, sdk) / 2
+            phases = half, 10, 6 * half, 6, half, 600
+            async with loads.flood(drill.site, "impatient", *phases, sdk=sdk) as seconds:
+                await drill.until(lambda: len(seconds) >= 30, 60)
+            before, after = loads.total(seconds[:10]), loads.total(seconds[25:30])
+            failed, share = before.refused + before.unknown, after.done / 5 / half
+            drill.require(
+                "contains", not failed, f"{sdk}: {failed} calls failed before the overload"
+            )
+            drill.require("recovers", share >= 0.8, f"{sdk}: {share:.0%} succeeded after 10 s")
+            slow = [at for at, one in enumerate(seconds[16:30], 1) if one.done < 0.8 * half]
+            drill.figures.append(
+                f"{sdk} had a capacity of {2 * half:.0f} calls a second, and recovered after {max(slow, default=0)} s."
+            )
 
 
 async def batch_flood(drill: Drill) -> None:
@@ -436,6 +458,7 @@ SCENARIOS: Final = (
     Scenario(script=full_disk, has_disk_faults=True),
     Scenario(script=limits.backlog_on_small_disk, affected=_JOBS, is_heavy=True),
     Scenario(script=overload, is_heavy=True),
+    Scenario(script=overload_ends, may_warn=("overloaded",), exemptions=_TOO_SHORT, is_heavy=True),
     Scenario(script=batch_flood, is_heavy=True),
     Scenario(script=token_expires, virtual_nodes=1, prepare=_with_old_token, affected=MAIL, may_lose=MAIL),
     Scenario(script=certificate_expires, prepare=Site.secure),

@@ -105,7 +105,7 @@ def test_conformance() -> None:
 
 
 def test_units(package: Path) -> None:
-    files = ["dist/test/unit.test.js", "dist/test/stopping.test.js"]
+    files = [f"dist/test/{name}.test.js" for name in ("unit", "stopping", "congestion")]
     assert subprocess.call(["node", "--test", *files], cwd=package) == 0
 
 

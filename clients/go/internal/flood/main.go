@@ -2,7 +2,7 @@
 // have succeeded, were refused, and have an unknown outcome. It runs until it is killed.
 //
 //	flood patient             256 callers, each with one call at a time, spread over many tubes
-//	flood impatient HIGH LOW  HIGH calls a second for a minute, and then LOW; each tries three times for 0.5 s
+//	flood impatient RATE S …  RATE calls a second for S seconds, pair after pair; each tries three times for 0.5 s
 //	flood large-jobs          4 callers, each with one job of 50 kB at a time
 //	flood batches             1,000 callers, each with its own client and one batch of 100 jobs at a time
 package main
@@ -15,6 +15,7 @@ import (
 	"log"
 	"log/slog"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -34,8 +35,9 @@ func main() {
 	case "impatient":
 		clients := connect(32)
 		go func() {
-			offer(clients, number(os.Args[2]), time.Minute, impatiently)
-			offer(clients, number(os.Args[3]), time.Hour, impatiently)
+			for phase := range slices.Chunk(os.Args[2:], 2) {
+				offer(clients, number(phase[0]), time.Duration(number(phase[1]))*time.Second, impatiently)
+			}
 		}()
 	case "large-jobs":
 		repeat(connect(4), 4, func(client *coterie.Client) error { return put(ctx, client, 50_000) })

@@ -5,6 +5,7 @@ A burst of calls waits here, and not in the buffers of a connection, where it wo
 A node executes the puts of one channel in order, so these are sent without waiting for each other. Any other put
 waits for the earlier ones of its tube. A put keeps its places until all earlier ones have ended, so one that has
 to be repeated is overtaken by at most a window of others. Puts that share a request (`puts.py`) each take their place.
+In an overload, `congestion.py` changes the size and the order.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from typing import Final
 
 import msgspec
 
+from coterie.client.rpc.congestion import Congestion
 from coterie.errors import ClientClosed, Definite
 
 PLACES: Final = 128
@@ -39,6 +41,7 @@ class Place(msgspec.Struct, eq=False):
         is_large: its body is too large for a channel.
         channel: the channel of a put; None if it is unknown.
         follows: an earlier put of its tube was in progress when it started.
+        began: when its call reached the window; None if it was forced.
     """
 
     count: int
@@ -47,6 +50,7 @@ class Place(msgspec.Struct, eq=False):
     channel: object = None
     follows: bool = False
     has_ended: bool = False
+    began: float | None = None
 
 
 class Window:
@@ -60,6 +64,7 @@ class Window:
         self._channel = channel
         self._loop = asyncio.get_running_loop()
         self._free = PLACES
+        self._congestion = Congestion(PLACES)
         self._puts: dict[str, deque[Place]] = {}
         self._queue: OrderedDict[Place, asyncio.Future[None]] = OrderedDict()
         # Also calls that have left the queue, and whose tasks have not continued yet.
@@ -68,6 +73,7 @@ class Window:
 
     def try_enter(self, place: Place) -> bool:
         """Enter the window, unless the call has to `wait`."""
+        place.began = self._loop.time()
         return not self._waiting and self._take(place)
 
     def force(self) -> Place:
@@ -83,7 +89,8 @@ class Window:
         Raises:
             Definite: the time is over.
         """
-        loop, began = self._loop, self._loop.time()
+        loop = self._loop
+        began = place.began = loop.time()
         entered = self._queue[place] = loop.create_future()
         timer: asyncio.TimerHandle
 
@@ -110,6 +117,7 @@ class Window:
             if self._queue.pop(place, None) is None:
                 self.leave(place, was_served=False)
             else:
+                self._note_end(place, was_sent=False)
                 self._admit()
             raise
         finally:
@@ -119,6 +127,10 @@ class Window:
 
     def leave(self, place: Place, *, was_served: bool) -> None:
         """End a call that has entered."""
+        if not was_served:
+            self._note_end(place, was_sent=True)
+        elif self._congestion.closed:
+            self._congestion.on_served()
         if place.tube is None:
             self._free += place.count
         else:
@@ -139,16 +151,35 @@ class Window:
             if not entered.done():
                 entered.set_exception(ClientClosed())
 
+    def _note_end(self, place: Place, *, was_sent: bool) -> None:
+        """Record a call that ends without a response. This runs in its task."""
+        if place.began is None:
+            return
+        now, task = self._loop.time(), asyncio.current_task(self._loop)
+        if was_sent:
+            self._congestion.on_unserved(now - place.began)
+        if task is not None and task.cancelling():
+            self._congestion.on_given_up(place.tube, now - place.began, now)
+
+    def _next(self) -> Place:
+        oldest = next(iter(self._queue))
+        if not self._congestion.closed:
+            return oldest
+        newest, now = next(reversed(self._queue)), self._loop.time()
+        oldest_s = now - (oldest.began or now)
+        return newest if self._congestion.lets_overtake(newest.tube, oldest_s, now) else oldest
+
     def _admit(self) -> None:
         while self._queue:
-            place, entered = next(iter(self._queue.items()))
+            entered = self._queue[place := self._next()]
             # A call that was cancelled removes itself.
             if entered.done() or not self._take(place):
                 return
             self._queue.pop(place).set_result(None)
 
     def _take(self, place: Place) -> bool:
-        if place.count > self._free:
+        # A large call must also fit into a window that has shrunk.
+        if place.count > self._free - self._congestion.closed and self._free < PLACES:
             return False
         if place.tube is not None:
             place.channel = None if place.is_large else self._channel()
