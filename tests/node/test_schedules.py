@@ -159,6 +159,31 @@ class TestCron:
         autumn = due_times(schedule, "2026-10-24T22:30:00Z", 4)
         assert autumn == ["24 23:00", "25 00:00", "25 01:00", "25 02:00"]
 
+    @pytest.mark.parametrize(
+        ("text", "spring", "autumn"),
+        [
+            ("0 30 2 * * *", ["29 01:00", "30 00:30"], ["25 00:30", "26 01:30"]),
+            ("*/30 30 2 * * *", ["29 01:00", "30 00:30"], ["25 00:30", "25 00:30", "26 01:30"]),
+            ("0 0,30 2,3 * * *", ["29 01:00", "29 01:30"], ["25 00:00", "25 00:30", "25 02:00"]),
+            ("0 0 * * * *", ["29 00:00", "29 01:00"], ["25 00:00", "25 01:00", "25 02:00"]),
+            ("0 */30 2 * * *", ["30 00:00"], ["25 00:00", "25 00:30", "25 01:00", "25 01:30"]),
+        ],
+    )
+    def test_only_hour_and_minute_select_the_rule_for_daylight_saving(
+        self, text: str, spring: list[str], autumn: list[str]
+    ) -> None:
+        """So six fields behave as the last five of them do."""
+        schedule = cron(text, BERLIN)
+        assert due_times(schedule, "2026-03-28T23:30:00Z", len(spring)) == spring
+        assert due_times(schedule, "2026-10-24T23:30:00Z", len(autumn)) == autumn
+
+    def test_a_second_in_the_gap_runs_at_its_end(self) -> None:
+        after_ms = ms("2026-03-29T00:00:00Z")
+        assert following(cron("15 30 2 * * *", BERLIN), after_ms, after_ms) == (after_ms + HOUR, 0)
+
+    def test_a_step_does_not_extend_a_range_of_one_value(self) -> None:
+        assert due_times(cron("0 0 1-1/3 * *"), "2026-01-01T12:00:00Z", 1) == ["01 00:00"]
+
     def test_six_fields_have_seconds_in_front(self) -> None:
         """For several due times in a minute."""
         assert following(cron("*/10 * * * * *"), 5_000, 5_000) == NextDueTime(10_000, 0)

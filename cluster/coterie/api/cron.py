@@ -12,13 +12,13 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, date, datetime
 from functools import lru_cache
 from typing import Final, NamedTuple
-from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
 from cronsim.cronsim import Field
 
 from coterie.api.limits import CRON_TEXT_MAX
 from coterie.api.schedules import Timing
+from coterie.api.time_zones import zone_named
 
 ALIASES: Final = {
     "@yearly": "0 0 1 1 *",
@@ -194,14 +194,3 @@ def _plain_term(term: str, position: int) -> str:
         raise ValueError(f'invalid {field.name} "{term}"; expected {field.expected}')
     values = [*range(number(found[1]), field.last + 1), *range(field.first, number(found[2]) + 1)]
     return ",".join(map(str, values[:: int(found[3] or 1)]))
-
-
-@lru_cache(maxsize=1024)  # ZoneInfo keeps only eight zones, and reads the files of others again.
-def zone_named(name: str) -> ZoneInfo:
-    """Return a time zone, or raise `ValueError`."""
-    try:
-        return ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
-        raise ValueError(
-            f'timezone: "{name[:80]}" is not a known time zone; expected one such as "Europe/Berlin"'
-        ) from None

@@ -17,7 +17,6 @@ from typing import Final, NamedTuple
 
 from cronsim import CronSim, CronSimError
 
-from coterie.api.cron import zone_named
 from coterie.api.limits import WALL_MS_MAX
 from coterie.api.schedules import (
     CATCHUP_MS_LEAST,
@@ -27,6 +26,7 @@ from coterie.api.schedules import (
     Timing,
     default_window_ms,
 )
+from coterie.api.time_zones import zone_named
 
 MISSED_COUNTED_MAX: Final = 100
 """Missed due times of a cron expression are counted up to this number."""
@@ -137,7 +137,7 @@ def _cron(timing: Timing, after_ms: int) -> Iterator[int]:
     try:
         begin = (_EPOCH + timedelta(milliseconds=after_ms)).astimezone(zone)
         last_ms = after_ms
-        for moment in CronSim(timing.cron, begin):
+        for moment in _matches(timing.cron, begin):
             due_at_ms = (moment.astimezone(UTC) - _EPOCH) // _MS
             if due_at_ms > WALL_MS_MAX:
                 return
@@ -151,3 +151,26 @@ def _cron(timing: Timing, after_ms: int) -> Iterator[int]:
         ) from None
     except OverflowError:
         return  # After the year 9999.
+
+
+def _matches(cron: str, begin: datetime) -> Iterator[datetime]:
+    """Yield the local times of a cron expression after `begin`, with the rule for daylight saving time."""
+    if any(field.startswith("*") for field in cron.split()[-5:-3]):
+        yield from CronSim(cron, begin)
+        return
+    # The hour and the minute are fixed. cronsim has Debian's rule only for five fields, so search without
+    # a time zone: each time of the clock then occurs once.
+    times = CronSim(cron, begin.replace(tzinfo=None, fold=0))
+    while (found := next(times, None)) is not None:
+        moment = found.replace(tzinfo=begin.tzinfo)
+        if _is_skipped(moment):
+            while _is_skipped(moment):
+                moment = moment.replace(second=0) + timedelta(minutes=1)
+            # All times of the gap become one run at its end.
+            times = CronSim(cron, moment.replace(tzinfo=None))
+        yield moment
+
+
+def _is_skipped(moment: datetime) -> bool:
+    """Return whether the clocks jump over a local time."""
+    return moment != moment.astimezone(UTC).astimezone(moment.tzinfo)

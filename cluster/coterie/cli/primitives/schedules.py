@@ -6,7 +6,6 @@ import time
 from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
-from zoneinfo import ZoneInfo
 
 import click
 
@@ -73,6 +72,7 @@ def with_job(body: dict[str, Any]) -> dict[str, Any]:
 
 def next_runs(client: BlockingClient, values: dict[str, Any], response: Any) -> str:
     """Return the next runs of a schedule in its time zone, and the jobs that a change does not affect."""
+    from coterie.api.time_zones import zone_named
     from coterie.node.schedules import following
 
     try:
@@ -84,7 +84,7 @@ def next_runs(client: BlockingClient, values: dict[str, Any], response: Any) -> 
         after_ms, runs = int(time.time() * 1_000), []
         for _ in range(NEXT_RUNS_SHOWN):
             if (due_at_ms := following(timing, after_ms, after_ms).due_at_ms) is not None:
-                at = datetime.fromtimestamp(due_at_ms / 1_000, ZoneInfo(zone))
+                at = datetime.fromtimestamp(due_at_ms / 1_000, zone_named(zone))
                 runs.append(f"{at:%a %Y-%m-%d %H:%M:%S %Z}")
                 after_ms = due_at_ms
     except (CoterieError, ValueError, KeyError):
