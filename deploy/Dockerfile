@@ -54,8 +54,9 @@ EXPOSE 7101 7201
 # On SIGTERM, the node transfers its leadership and completes the requests in progress. It is process
 # 1 (exec form, without a shell), so it receives the signal directly.
 STOPSIGNAL SIGTERM
+# Docker can set http_proxy and https_proxy in every container, but the check must reach this node.
 HEALTHCHECK --interval=5s --timeout=3s --start-period=60s --retries=3 \
-    CMD ["python", "-c", "import os, ssl, urllib.request as web; s = 's' * ('COTERIE_HTTP_TLS_CERT' in os.environ); web.urlopen(f'http{s}://127.0.0.1:7101/readyz', timeout=2, context=ssl._create_unverified_context())"]
+    CMD ["python", "-c", "import os, ssl, urllib.request as web; os.environ['no_proxy'] = '*'; s = 's' * ('COTERIE_HTTP_TLS_CERT' in os.environ); web.urlopen(f'http{s}://127.0.0.1:7101/readyz', timeout=2, context=ssl._create_unverified_context())"]
 
 ENTRYPOINT ["coterie"]
 CMD ["serve"]

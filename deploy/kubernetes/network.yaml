@@ -37,12 +37,8 @@ spec:
         - port: peers
         # For `coterie doctor` in a pod.
         - port: http
-    - to:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels:
-              k8s-app: kube-dns
-      ports:
+    # DNS at any address: with NodeLocal DNSCache or Cloud DNS, the server is not a pod that a policy can select.
+    - ports:
         - port: 53
           protocol: UDP
         - port: 53

@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import re
 import shutil
+import socket
 import subprocess
 import sys
 from pathlib import Path
 
 from coterie.cli.admin.serve import command
 from coterie.client.rpc import operations
+from tests.cli.machine import serving
 from tests.deploy.files import DEPLOY, ROOT, SECRET, dockerfile, image_environ, node_of
 
 
@@ -79,13 +81,25 @@ def test_only_name_and_secret_are_required() -> None:
     assert f"install --directory --owner 10001 --group 10001 --mode 0700 {node.data}" in last("RUN")
 
 
-def test_the_health_check_is_a_valid_route() -> None:
-    """It uses Python, because the image has no curl."""
+def health_check() -> str:
+    """Return the program of the health check. It is in Python, because the image has no curl."""
     check = last("HEALTHCHECK")
-    program = json.loads(check[check.index("CMD") + 3 :])
-    assert program[0] == "python" and "http{s}://127.0.0.1:7101/readyz" in program[2]
-    compile(program[2], "healthcheck", "exec")
-    assert operations.get_readiness.path == "/readyz"
+    python, _, program = json.loads(check[check.index("CMD") + 3 :])
+    assert python == "python"
+    return str(program)
+
+
+def test_the_health_check_is_a_valid_route() -> None:
+    assert f"http{{s}}://127.0.0.1:7101{operations.get_readiness.path}" in health_check()
+
+
+def test_the_health_check_uses_no_proxy() -> None:
+    """Docker can set these variables in every container."""
+    with serving() as endpoint, socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        proxy = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        program = health_check().replace("127.0.0.1:7101", endpoint).replace("=2", "=60")
+        subprocess.run([sys.executable, "-c", program], env={"http_proxy": proxy}, check=True)
 
 
 def test_copied_files_exist() -> None:

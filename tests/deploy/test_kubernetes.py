@@ -276,6 +276,12 @@ def test_only_peers_can_connect_to_peers() -> None:
     assert {"Ingress", "Egress"} == set(spec["policyTypes"])
 
 
+def test_dns_is_allowed_at_any_address() -> None:
+    """NodeLocal DNSCache and Cloud DNS are not pods that a policy can select."""
+    (rule,) = (rule for rule in kind("NetworkPolicy")["spec"]["egress"] if "to" not in rule)
+    assert rule["ports"] == [{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]
+
+
 def test_the_example_secret_is_refused() -> None:
     """The node reports that it must be replaced."""
     value = kind("Secret")["stringData"]["secret"]
