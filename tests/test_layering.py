@@ -66,7 +66,7 @@ WALL_CLOCKS = (
     "fronts/sessionqueue.py",
     # The age of files.
     "gateway/routes/metrics.py",
-    "cli/admin/backup.py",
+    "cli/admin/retention.py",
     # The next runs of a schedule.
     "cli/primitives/schedules.py",
 )
@@ -117,7 +117,7 @@ TABLE = (
     Row(".call_at", TIMERS, "loop.call_at(1, f)"),
     # gateway/replies/ encodes responses.
     Row("aiohttp.web.json_response", (), "from aiohttp import web\nweb.json_response({})"),
-    Row("jwt", ("gateway/credentials/jwts.py", "gateway/credentials/passes.py"), "import jwt"),
+    Row("jwt", ("gateway/credentials/jwts.py",), "import jwt"),
 )
 
 # Modules and functions whose results differ between nodes or runs.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import shutil
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 
@@ -65,20 +66,40 @@ def test_a_new_cluster_does_not_delete_the_backups_of_a_lost_one(tmp_path: Path)
     assert len(set(tmp_path.iterdir()) - old) == 2
 
 
-@pytest.mark.parametrize(("room", "kept"), [(9, 5), (7, 3), (0, 2)])
-def test_backups_leave_room_for_a_node_on_their_disk(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int, kept: int
+def leave_free(monkeypatch: pytest.MonkeyPatch, free_bytes: int) -> None:
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free_bytes))
+
+
+def test_a_nearly_full_disk_loses_no_backups(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The disk has room for this number of backups, beside the reserve."""
+    """The new backup still replaces the oldest one."""
+    assert save_hourly(node := LocalNode(wall_ms=0), tmp_path, 3, keep=3) == ""
+    before = sorted(tmp_path.iterdir())
+    leave_free(monkeypatch, 200 << 20)
+    assert "is nearly full" in save_hourly(node, tmp_path, 1, keep=3)
+    after = sorted(tmp_path.iterdir())
+    assert (len(after), after[:2]) == (3, before[1:])
 
-    def disk_usage(folder: Path) -> SimpleNamespace:
-        sizes = [file.stat().st_size for file in folder.iterdir()]
-        return SimpleNamespace(free=backup.FREE_BYTES_MIN + room * max(sizes) - sum(sizes))
 
-    monkeypatch.setattr(shutil, "disk_usage", disk_usage)
-    warning = save_hourly(LocalNode(wall_ms=0), tmp_path, 6, keep=5)
-    assert len(list(tmp_path.iterdir())) == kept
-    assert (f"only {kept} backups are kept" in warning) == (kept < 5)
+@pytest.mark.parametrize(("keep", "jobs"), [(3, 0), (2, 25)], ids=["one more", "much larger"])
+def test_a_backup_does_not_take_the_room_of_a_node(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, keep: int, jobs: int
+) -> None:
+    save_hourly(node := LocalNode(wall_ms=0), tmp_path, 2, keep=keep)
+    before = set(tmp_path.iterdir())
+    node.advance(3_600_000)
+    with serving(node) as endpoint:
+        shell = Shell(endpoint, tmp_path)
+        for seed in range(jobs):
+            assert shell.run("jobs", "put", "t", stdin=Random(seed).randbytes(60_000)).code == 0
+        leave_free(monkeypatch, 256 << 20)
+        ran = shell.run("backup", "--keep", str(keep), ".")
+        assert (ran.code, ran.err.count("\n"), set(tmp_path.iterdir())) == (1, 1, before), ran
+        assert "only 256 MiB are free" in ran.err and "nothing was saved" in ran.err
+        leave_free(monkeypatch, 300 << 20)
+        ran = shell.run("backup", "--keep", str(keep), ".")
+        assert (ran.code, ran.err, len(list(tmp_path.iterdir()))) == (0, "", keep)
 
 
 def test_a_missing_token_file_is_named(shell: Shell) -> None:

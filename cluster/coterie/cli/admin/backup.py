@@ -6,7 +6,6 @@ import contextlib
 import json
 import os
 import re
-import shutil
 import signal
 import sys
 import time
@@ -20,6 +19,7 @@ import click
 import msgspec
 
 from coterie.api.schema.durations import roughly
+from coterie.cli.admin.retention import Retention, name_of
 from coterie.cli.admin.status import is_empty, request_states, several_clusters, wait_for_dns
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
@@ -44,13 +44,6 @@ PIECE_BYTES = 1 << 20
 CONNECT_MS = 3_000
 SILENCE_S_MAX = 60.0
 PAUSE_S = 0.5
-ABANDONED_S = 86_400
-# With --keep, the folder may be on the disk of a node. That node needs free space for its log, and about four times
-# the size of a backup: for two snapshots, and for the two copies of the next backup.
-FREE_BYTES_MIN = 256 << 20
-FREE_BACKUPS_MIN = 4
-# A lack of space never deletes this number of backups.
-KEEP_MIN = 2
 
 EPILOG = """
 \b
@@ -111,7 +104,7 @@ def create(
     the name contains the cluster, the time and the id of the cluster; with `-`, the backup is written to standard output.
 
     --keep deletes only backups with the same id, so those from before a restore or another `coterie init` stay. If the disk
-    is nearly full, it keeps fewer backups, but at least two, and prints a warning.
+    is nearly full, it saves only a backup that replaces one of about the same size. Otherwise, it saves none, and fails.
 
     With access control, it needs the right "admin backups". For regular backups, run it from a timer or a CronJob.
     """
@@ -186,14 +179,22 @@ def _back_up(
         else:
             if is_folder:
                 file.mkdir(parents=True, exist_ok=True)
-            info, size, file = _save(file, endpoints, started_s + timeout_s, is_folder=is_folder)
-            if keep is not None:
-                _delete_old(file.parent, info, size, keep)
+            retention = None if keep is None else Retention(file, keep)
+            until_s = started_s + timeout_s
+            info, size, file = _save(file, endpoints, until_s, retention, is_folder=is_folder)
+            if retention is not None:
+                retention.delete_old(info)
+                if retention.is_nearly_full(size):
+                    echo_err(
+                        f"coterie backup: the disk of {file.parent} is nearly full; "
+                        "free some space, or use a larger disk"
+                    )
     except _DownloadFailed as error:
         echo_err(f"coterie backup: {error}; nothing was saved")
         return exits.REFUSED if isinstance(error, _Denied) else exits.UNAVAILABLE
     except OSError as error:
-        reason = (error.strerror or str(error)).lower()
+        reason = error.strerror or str(error)
+        reason = reason[:1].lower() + reason[1:]
         echo_err(f"coterie backup: cannot write {file}: {reason}; nothing was saved")
         return exits.REFUSED
     took = roughly(int((time.monotonic() - started_s) * 1_000))
@@ -211,7 +212,12 @@ class _Denied(_DownloadFailed):
 
 
 def _save(
-    file: Path, endpoints: tuple[str, ...], until_s: float, *, is_folder: bool
+    file: Path,
+    endpoints: tuple[str, ...],
+    until_s: float,
+    retention: Retention | None,
+    *,
+    is_folder: bool,
 ) -> tuple[BackupInfo, int, Path]:
     """Write to a temporary file, and rename it when it is durable and has been read back."""
     folder = file if is_folder else file.parent
@@ -220,13 +226,12 @@ def _save(
         # The backup contains the data and the session ids of all clients.
         temporary.touch(mode=0o600)
         with temporary.open("wb") as opened:
-            info, size = _download(endpoints, until_s, opened)
+            info, size = _download(endpoints, until_s, opened, retention)
             opened.flush()
             sync(opened.fileno())
         _read_back(temporary)
         if is_folder:
-            at = datetime.fromtimestamp(info.wall_ms / 1_000, UTC)
-            file = folder / f"{info.cluster}-{at:%Y%m%dT%H%M%SZ}{_ending(info)}"
+            file = folder / name_of(info)
         temporary.rename(file)
     finally:
         temporary.unlink(missing_ok=True)
@@ -249,50 +254,14 @@ def _read_back(file: Path) -> None:
         raise OSError("the disk returns other bytes than were written") from error
 
 
-def _ending(info: BackupInfo) -> str:
-    """Return the part of a file's name after the time.
-
-    After the loss of a disk, an operator may found an empty cluster with the old name. With the id in the name, its
-    backups do not replace those that have the data.
-    """
-    return f"-{info.cluster_id[:8]}.backup"
-
-
-def _delete_old(folder: Path, info: BackupInfo, size: int, keep: int) -> None:
-    """Delete the files of processes that were killed, and the oldest backups of a cluster.
-
-    Args:
-        info, size: the description and the bytes of its newest backup.
-    """
-    for left in folder.glob(".new.*.backup.tmp"):
-        with contextlib.suppress(FileNotFoundError):
-            if left.stat().st_mtime < time.time() - ABANDONED_S:
-                left.unlink()
-    own = re.compile(rf"{re.escape(info.cluster)}-[0-9]{{8}}T[0-9]{{6}}Z{re.escape(_ending(info))}")
-    kept = sorted(path for path in folder.iterdir() if own.fullmatch(path.name))
-    while len(kept) > keep:
-        kept.pop(0).unlink(missing_ok=True)
-    # Some file systems report the space of a deleted file late, so ask only once.
-    lacking = FREE_BYTES_MIN + FREE_BACKUPS_MIN * size - shutil.disk_usage(folder).free
-    if lacking <= 0:
-        return
-    while lacking > 0 and len(kept) > KEEP_MIN:
-        with contextlib.suppress(FileNotFoundError):
-            lacking -= (oldest := kept.pop(0)).stat().st_size
-            oldest.unlink()
-    echo_err(
-        f"coterie backup: the disk of {folder} is nearly full, so only {len(kept)} backups are kept; "
-        "free some space, or use a larger disk"
-    )
-
-
 def _download(
-    endpoints: tuple[str, ...], until_s: float, file: IO[bytes]
+    endpoints: tuple[str, ...], until_s: float, file: IO[bytes], retention: Retention | None = None
 ) -> tuple[BackupInfo, int]:
     """Write the backup of the first node that sends a complete one.
 
     Args:
         until_s: start no attempt after this monotonic time, except for the first one at each node.
+        retention: stops the download as soon as the backup is too large for its disk.
 
     Raises:
         _DownloadFailed: none of them did.
@@ -309,6 +278,8 @@ def _download(
                 with progress_bar("backup (bytes)") as progress:
                     for piece in _pieces(url):
                         reader.feed(piece)
+                        if retention is not None and reader.info is not None:
+                            retention.check(reader.info, reader.size)
                         _write_all(file, piece)
                         progress(reader.size, None)
                 return reader.finish(), reader.size
