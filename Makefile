@@ -271,8 +271,6 @@ dashboard: $(READY) ## format the dashboard, update its libraries and check its 
 
 LOCK := uv pip compile --quiet --universal --generate-hashes --no-emit-index-url \
 	--no-emit-find-links --no-annotate --no-header
-# The extra jwt would raise the bound of PyJWT, so tests/test_installing.py tests it separately.
-LOWEST_EXTRAS := --extra fast --extra otel --extra reload
 
 .PHONY: lock
 lock: ## write the lock files again from pyproject.toml (needs uv; ARGS=--upgrade moves the pins)
@@ -289,8 +287,8 @@ lock: ## write the lock files again from pyproject.toml (needs uv; ARGS=--upgrad
 	$(LOCK) $(ARGS) --group django6 --python-version 3.12 --output-file requirements/django6.lock
 	$(LOCK) $(ARGS) --group docs --constraint requirements/dev.lock --output-file requirements/docs.lock
 	$(LOCK) $(ARGS) --group mutants --constraint requirements/dev.lock --output-file requirements/mutants.lock
-	$(LOCK) pyproject.toml $(LOWEST_EXTRAS) --no-deps --resolution lowest | \
-		$(LOCK) $(ARGS) pyproject.toml $(LOWEST_EXTRAS) --group test --constraint - \
+	$(LOCK) pyproject.toml --all-extras --no-deps --resolution lowest | \
+		$(LOCK) $(ARGS) pyproject.toml --all-extras --group test --constraint - \
 		--output-file requirements/lowest.lock
 
 .PHONY: clean

@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 
 from coterie.host.floors import FLOORS
-from tests.test_packaging import PROJECT
 
 ROOT = Path(__file__).parents[1]
 OLDEST_PIP = Path(sys.prefix) / "oldest-pip"
@@ -122,6 +121,7 @@ AT_THE_BOUNDS = (
     "gateway/operations",
     "gateway/routes",
     "gateway/test_object_metrics.py",
+    "gateway/credentials/test_jwts.py",
     "integration/test_kills.py",
     "net/test_aiohttp_internals.py",
     "node/test_metrics.py",
@@ -166,10 +166,6 @@ def run_short_tests(python: Path, *paths: str) -> None:
 @pytest.mark.timeout(1_800)
 def test_the_lowest_versions_of_the_dependencies_work(python: Path) -> None:
     run_short_tests(python, *AT_THE_BOUNDS)
-    # The extra `jwt` has a higher bound for PyJWT.
-    (requirement,) = PROJECT["optional-dependencies"]["jwt"]
-    subprocess.run([python, "-m", "pip", "install", requirement.replace(">=", "==")], check=True)
-    run_short_tests(python, "gateway/credentials/test_jwts.py")
 
 
 @pytest.mark.timeout(1_800)

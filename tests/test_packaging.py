@@ -55,8 +55,7 @@ def test_the_runtime_lock_covers_the_project() -> None:
     assert set(map(name_of, PROJECT["dependencies"])) <= pins("requirements/run.lock").keys()
     assert "pysyncobj==0.3.17" in wanted
     lowest = pins("requirements/lowest.lock")
-    # tests/test_installing.py installs the bound of this extra by itself.
-    for line in set(wanted) - set(PROJECT["optional-dependencies"]["jwt"]):
+    for line in wanted:
         bound = re.split("[=,;]+", line)[1]
         assert lowest[name_of(line)] in {bound, f"{bound}.0"}
 
@@ -64,7 +63,10 @@ def test_the_runtime_lock_covers_the_project() -> None:
 @pytest.mark.parametrize("lock", ["requirements/run.lock", "requirements/deploy.lock"])
 def test_the_locks_for_nodes_meet_the_security_floors(lock: str) -> None:
     versions = pins(lock)
-    assert [name for name, floor in FLOORS.items() if not meets(versions[name], floor)] == []
+    installed = FLOORS.keys() & versions.keys()
+    assert (
+        installed and [name for name in installed if not meets(versions[name], FLOORS[name])] == []
+    )
 
 
 def pins(lock: str) -> dict[str, str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import json
 import shlex
 import sys
@@ -37,10 +38,18 @@ def test_versions_are_compared(version: str, floor: str, meets: bool) -> None:
 
 
 def test_libraries_without_metadata_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    importlib.import_module("jwt")
     monkeypatch.setattr(sys, "path", [])
     problem = floors.problem()
     assert problem is not None
     assert "aiohttp of unknown version (needs 3.14.4), pyjwt of unknown version" in problem.found
+
+
+def test_a_node_needs_no_pyjwt(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "jwt", None)
+    monkeypatch.setattr(sys, "path", [])
+    problem = floors.problem()
+    assert problem is not None and "pyjwt" not in str(problem)
 
 
 @pytest.mark.parametrize("has_pip", [True, False])
@@ -51,7 +60,9 @@ def test_the_command_upgrades_only_the_old_library_of_this_interpreter(
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr(sys, "executable", "/my app/bin/python")
     monkeypatch.setattr(
-        floors, "find_spec", lambda name: ModuleSpec(name, None) if has_pip else None
+        floors,
+        "find_spec",
+        lambda name: ModuleSpec(name, None) if has_pip or name != "pip" else None,
     )
     problem = floors.problem()
     assert problem is not None

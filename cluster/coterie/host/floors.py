@@ -42,6 +42,9 @@ def problem() -> Problem | None:
         return None
     found, wanted = [], []
     for name, floor in FLOORS.items():
+        # PyJWT belongs to the extra `jwt`, so most nodes do not have it.
+        if name == "pyjwt" and not find_spec("jwt"):
+            continue
         if not meets(version := _version_of(name), floor):
             found.append(f"{name} {version or 'of unknown version'} (needs {floor})")
             # With `>=`, pip could install a next major version, which Coterie does not support.

@@ -111,6 +111,19 @@ async def test_the_subject_has_the_role_of_its_name(
     assert (await node.call(token)).status == 401
 
 
+@pytest.mark.parametrize("is_named", [True, False])
+def test_a_jwt_needs_no_kid_if_its_issuer_has_one_key(provider: Provider, is_named: bool) -> None:
+    public = json.loads(provider.file.read_text())["keys"][0]
+    if not is_named:
+        del public["kid"]
+    provider.file.write_text(json.dumps({"keys": [public]}))
+    issuers = JwtIssuers({"main": ISSUER}, "coterie", provider.file.parent)
+    claims = {"iss": ISSUER, "aud": "coterie", "sub": POD, "exp": NOW_S}
+    assert issuers.read(jwt.encode(claims, provider.keys["RS256"], "RS256"))[0] == ROLE
+    with pytest.raises(ValueError, match="Unknown key"):
+        issuers.read(jwt.encode(claims, provider.keys["RS256"], "RS256", {"kid": "retired"}))
+
+
 async def test_invalid_jwts_are_refused(node: Node, provider: Provider, tmp_path: Path) -> None:
     """The response contains the reason."""
     await node.set_role(ROLE, "admin *")

@@ -64,17 +64,15 @@ def test_a_node_starts_without_importing_pyjwt() -> None:
     assert subprocess.check_output([sys.executable, "-c", code], text=True) == "False\n"
 
 
+def test_a_pass_is_read_without_pyjwt(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "jwt", None)
+    assert read(signed(claims("r", 1, 2, 0))).position == 2
+
+
 def test_the_same_place_has_the_same_pass() -> None:
     first, second = (signed(claims("r", 1, 2, 3_000)) for _ in range(2))
     assert first == second
     assert read(first) == Pass(3, "r", 1, "2")
-
-
-def test_a_pass_signed_by_pyjwt_is_accepted() -> None:
-    """The order of claims and the header may differ."""
-    others = {"sub": "7", "made": 1, "room": "r", "iat": 5, "more": [1]}
-    text = jwt.encode(others, KEY, algorithm="HS256", headers={"kid": "1"})
-    assert read(text).position == 7
 
 
 def test_an_invalid_pass_is_refused() -> None:

@@ -120,4 +120,9 @@ def _keys_in(text: str) -> dict[str | None, jwt.PyJWK]:
         found = jwt.PyJWKSet.from_json(text).keys
     except (AttributeError, TypeError, ValueError, jwt.PyJWTError):
         return {}
-    return {key.key_id: key for key in found if key.algorithm_name in ALGORITHMS}
+    usable = [key for key in found if key.algorithm_name in ALGORITHMS]
+    keys = {key.key_id: key for key in usable}
+    if len(usable) == 1:
+        # With one key, a JWT may leave out its `kid`: OpenID Connect Core 1.0, section 10.1.
+        keys[None] = usable[0]
+    return keys

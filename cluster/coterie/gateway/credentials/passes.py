@@ -13,7 +13,7 @@ import msgspec
 
 from coterie.api.rooms import Pass
 from coterie.machine.primitives.rooms.keys import RoomKeys
-from coterie.net.signatures import signed_jwt
+from coterie.net.signatures import JWT_HEADER, is_signed, signed_jwt, unverified_claims
 
 PASS_BYTES_MAX: Final = 2048
 PURPOSE: Final = b"passes"
@@ -36,16 +36,14 @@ def read(text: str, keys: RoomKeys) -> Pass:
     Raises:
         PassInvalid: it was not signed by this room, or has other claims.
     """
-    import jwt  # noqa: PLC0415 - nodes without waiting rooms start faster
-
     if len(text) > PASS_BYTES_MAX or not _COMPACT.fullmatch(text):
         raise PassInvalid("not a JWT")
+    token = text.encode()
+    if not token.startswith(JWT_HEADER):
+        raise PassInvalid("not a JWT that a room has signed")
+    if not is_signed(token, keys.derive(PURPOSE)):
+        raise PassInvalid("it is for another room, or a deleted one of the same name")
     try:
-        claims = jwt.api_jws.decode(text, keys.derive(PURPOSE), ["HS256"])
-        return msgspec.json.decode(claims, type=Pass)
-    except jwt.InvalidSignatureError:
-        raise PassInvalid("it is for another room, or a deleted one of the same name") from None
-    except jwt.InvalidTokenError:
-        raise PassInvalid("not a JWT that is signed with HS256") from None
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return msgspec.json.decode(unverified_claims(token), type=Pass)
+    except (msgspec.DecodeError, ValueError, RecursionError):
         raise PassInvalid("its claims are not those of a pass") from None
