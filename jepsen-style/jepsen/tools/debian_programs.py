@@ -2,7 +2,7 @@
 """Find or download programs that tests compare with or use, such as beanstalkd, Chromium and nginx.
 
 They are taken from packages of Debian and Ubuntu, which needs no root. Without a program, its tests
-are skipped; with CI=true, they fail. A few that Debian lacks come from conda-forge, if micromamba is installed.
+are skipped; with CI=true, they fail. A few that Debian lacks, or that run only when installed, come from conda-forge, if micromamba is installed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,12 @@ PACKAGES = {
     "pg_ctl": "postgresql",
     "pgbouncer": "pgbouncer",
 }
-CONDA_PACKAGES = {"mysqld": "mysql-server", "python3.14": "python=3.14"}
+CONDA_PACKAGES = {
+    "mysqld": "mysql-server",
+    "python3.14": "python=3.14",
+    "zsh": "zsh",
+    "fish": "fish",
+}
 
 # Starts Chromium with the libraries and fonts that were unpacked beside it.
 CHROMIUM = """#!/bin/sh

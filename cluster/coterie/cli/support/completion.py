@@ -1,6 +1,6 @@
 """`coterie completion`: shell completion of commands, options, and names in the live cluster.
 
-click generates the scripts. Names come from one stale read of one node.
+click generates the scripts for zsh and fish. Names come from one stale read of one node.
 """
 
 from __future__ import annotations
@@ -31,7 +31,29 @@ Examples:
 
 Names of locks, sessions, tubes and other objects come from the cluster at --endpoints or
 COTERIE_ENDPOINTS. If it does not respond within half a second, they are not completed.
+Nor are names that begin with - or ~.
 """
+
+# zsh and fish quote a completion. bash inserts it as it is, so with click's script, a name such as `a $(b)` would run.
+BASH = r"""_coterie_completion() {
+    # bash replaces only $2. That is the current word without its opening quote, if it has one.
+    local type value quote=${COMP_WORDS[COMP_CWORD]%"$2"}
+    while IFS=, read -r type value; do
+        case $type,$quote in
+        dir,*) compopt -o dirnames ;;
+        file,*) compopt -o default ;;
+        plain, | plain,=)
+            printf -v value %q "$value"
+            # After a common prefix, the next Tab would begin a new word at these characters.
+            value=${value//:/\\:}
+            COMPREPLY+=("${value//=/\\=}") ;;
+        # A completion that begins with the opening quote replaces it.
+        plain,\') COMPREPLY+=("'$(sed "s/'/'\\\\''/g" <<< "$value")'") ;;
+        plain,\") COMPREPLY+=("\"$(sed 's/[\\$`"]/\\&/g; s/!/"\\!"/g' <<< "$value")\"") ;;
+        esac
+    done < <(env COMP_WORDS="${COMP_WORDS[*]}" COMP_CWORD="$COMP_CWORD" _COTERIE_COMPLETE=bash_complete "$1")
+}
+complete -o nosort -F _coterie_completion coterie"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,13 +83,14 @@ def command(ctx: click.Context, shell: str) -> None:
     """Print a script that enables completion of commands, options and names in SHELL."""
     from click.shell_completion import get_completion_class
 
+    if shell == "bash":
+        click.echo(BASH)
+        return
     shell_class = get_completion_class(shell)
     assert shell_class is not None
     completion = shell_class(ctx.find_root().command, {}, "coterie", "_COTERIE_COMPLETE")
-    # Not `source()`: for bash, that runs a shell first to check its version.
-    script = completion.source_template % completion.source_vars()
     # click 8.5's script for fish cuts names and help texts at their first comma.
-    click.echo(script.replace('string split ","', 'string split --max 1 ","'))
+    click.echo(completion.source().replace('string split ","', 'string split --max 1 ","'))
 
 
 def _names(source: NameSource, incomplete: str, endpoints: tuple[str, ...] | None) -> list[str]:
@@ -87,4 +110,7 @@ def _names(source: NameSource, incomplete: str, endpoints: tuple[str, ...] | Non
         names = [str(item[source.field]) for item in body[source.items]]
     except (click.UsageError, CoterieError, OSError, ValueError, KeyError, TypeError):
         return []
-    return [name for name in names if name.startswith(incomplete)]
+    # The command would take a name such as `--endpoints=other:7101` for an option, and fish would expand `~`.
+    return [
+        name for name in names if name.startswith(incomplete) and not name.startswith(("-", "~"))
+    ]
