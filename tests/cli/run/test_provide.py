@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -14,7 +15,7 @@ from coterie import AsyncClient, LockLost
 from coterie.client.rpc import operations
 from coterie.gateway.credentials.principals import Principals, root_token
 from tests.cli.machine import Shell, serving
-from tests.cli.running import clean_environ, coterie, finish, line_of, rest_of
+from tests.cli.running import COMMAND, clean_environ, coterie, finish, line_of, rest_of
 
 pytestmark = pytest.mark.usefixtures("forked")
 
@@ -67,6 +68,18 @@ async def test_a_claim_gets_the_tickets_of_a_provider(lab: Lab) -> None:
         provider.terminate()
         assert await provider.wait() == 0
     assert await lab.tickets() == {"other": False}
+
+
+async def test_a_claim_hides_the_tickets_of_an_outer_claim(lab: Lab) -> None:
+    for name in "ab":
+        await lab.client.resource("gpus").add(name, data="cuda")
+    await lab.client.resource("phones").add("pixel")
+    inner = (*COMMAND, "claim", "phones", "--", "env")
+    environ = lab.environ | {"COTERIE_JOB": "7", "COTERIE_DATA_DIR": "mine"}
+    code, out, _ = await finish("claim", "gpus", "--count", "2", "--", *inner, environ=environ)
+    seen = dict(line.partition("=")[::2] for line in out.splitlines())
+    assert (code, seen["COTERIE_TICKET_1"], seen["COTERIE_JOB"]) == (0, "pixel", "7")
+    assert [name for name in seen if re.match("COTERIE_(DATA|.*_2)", name)] == ["COTERIE_DATA_DIR"]
 
 
 @pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])

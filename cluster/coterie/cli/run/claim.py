@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import re
 from collections.abc import Sequence
 from typing import Any
 
@@ -28,6 +30,7 @@ The command runs on this host. Without a label, its tickets can be those of any 
 The command gets COTERIE_RESOURCE, COTERIE_TICKET, COTERIE_DATA (the ticket's data, if it has any),
 COTERIE_SESSION_ID and COTERIE_FENCING_TOKEN. With --count, these describe the first ticket; COTERIE_TICKETS has all
 names, separated by spaces, and COTERIE_TICKET_N, COTERIE_DATA_N and COTERIE_FENCING_TOKEN_N describe each, from 1.
+Inside another claim, it gets none of these variables from the outer one.
 
 The claim is revoked when an issuer removes its ticket or ends.
 
@@ -36,6 +39,9 @@ The exit code is 77, not 75, if the resource has too few matching tickets even w
 
 To offer tickets: coterie provide --help. To claim and release by hand: coterie resources --help
 """
+
+# A claim sets the others in any case.
+_OPTIONAL_VARIABLE = re.compile("COTERIE_DATA|COTERIE_(TICKET|DATA|FENCING_TOKEN)_[0-9]+")
 
 
 def variables(resource: str, claimed: TicketClaimed) -> dict[str, str]:
@@ -82,4 +88,9 @@ def command(resource: str, **options: Any) -> None:
         raise click.UsageError("--ticket cannot be used together with --label or --count")
     if wanted["count"] == 1:
         del wanted["count"]
+    # Inside another claim, the command would take the data of that ticket for its own. Outside of one,
+    # COTERIE_DATA is a setting of a node.
+    if "COTERIE_TICKET" in os.environ:
+        for name in filter(_OPTIONAL_VARIABLE.fullmatch, list(os.environ)):
+            del os.environ[name]
     hold("ticket", resource, wanted, variables, **options)
