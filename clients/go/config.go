@@ -1,6 +1,7 @@
 package coterie
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
@@ -15,6 +16,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 )
 
 // Config configures a [Client]. The zero value uses the environment variables named here.
@@ -115,8 +117,27 @@ func tokenFromEnvironment() (string, error) {
 	if file == "" {
 		return os.Getenv("COTERIE_ACCESS_TOKEN"), nil
 	}
-	content, err := os.ReadFile(file)
+	content, err := readWithoutMark(file)
+	if err == nil && !utf8.Valid(content) {
+		return "", fmt.Errorf("%s is not UTF-8 text; save it as UTF-8", file)
+	}
 	return string(content), err
+}
+
+// readWithoutMark reads a text file without the byte-order mark that some editors write.
+func readWithoutMark(file string) ([]byte, error) {
+	content, err := os.ReadFile(file)
+	return bytes.TrimPrefix(content, []byte("\ufeff")), err
+}
+
+// loadKeyPair is [tls.LoadX509KeyPair] for files that may have a byte-order mark.
+func loadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
+	cert, certErr := readWithoutMark(certFile)
+	key, keyErr := readWithoutMark(keyFile)
+	if err := cmp.Or(certErr, keyErr); err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(cert, key)
 }
 
 func tlsFromEnvironment() (*tls.Config, error) {
@@ -126,7 +147,7 @@ func tlsFromEnvironment() (*tls.Config, error) {
 	}
 	config := &tls.Config{}
 	if ca != "" {
-		pem, err := os.ReadFile(ca)
+		pem, err := readWithoutMark(ca)
 		if err != nil {
 			return nil, fmt.Errorf("COTERIE_CA: %w", err)
 		}
@@ -136,7 +157,7 @@ func tlsFromEnvironment() (*tls.Config, error) {
 		}
 	}
 	if cert != "" {
-		pair, err := tls.LoadX509KeyPair(cert, cmp.Or(os.Getenv("COTERIE_CERT_KEY"), cert))
+		pair, err := loadKeyPair(cert, cmp.Or(os.Getenv("COTERIE_CERT_KEY"), cert))
 		if err != nil {
 			return nil, fmt.Errorf("COTERIE_CERT: %w", err)
 		}

@@ -62,6 +62,20 @@ func TestTheTokenFileCanBeReplaced(t *testing.T) {
 	}
 }
 
+func TestTokenFileIsUTF8WithOrWithoutAMark(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "token")
+	t.Setenv("COTERIE_ACCESS_TOKEN", "")
+	t.Setenv("COTERIE_ACCESS_TOKEN_FILE", file)
+	os.WriteFile(file, []byte("\ufeffct_x"), 0o600)
+	if token, err := tokenFromEnvironment(); token != "ct_x" || err != nil {
+		t.Errorf("got %q, %v", token, err)
+	}
+	os.WriteFile(file, []byte("\xff\xfec\x00"), 0o600)
+	if _, err := tokenFromEnvironment(); err == nil || !strings.Contains(err.Error(), "is not UTF-8 text") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestCertificatesFromTheEnvironment(t *testing.T) {
 	server := httptest.NewUnstartedServer(http.NotFoundHandler())
 	server.TLS = &tls.Config{ClientAuth: tls.RequireAnyClientCert}
@@ -75,7 +89,8 @@ func TestCertificatesFromTheEnvironment(t *testing.T) {
 		"COTERIE_CERT_KEY": {Type: "PRIVATE KEY", Bytes: key},
 	} {
 		t.Setenv(name, filepath.Join(t.TempDir(), name))
-		os.WriteFile(os.Getenv(name), pem.EncodeToMemory(block), 0o600)
+		// Some editors write a byte-order mark.
+		os.WriteFile(os.Getenv(name), append([]byte("\ufeff"), pem.EncodeToMemory(block)...), 0o600)
 	}
 	c, err := New(Config{Endpoints: []string{server.Listener.Addr().String()}})
 	if err != nil {

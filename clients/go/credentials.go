@@ -51,7 +51,7 @@ func (c *Client) credentials() (found []string) {
 	for _, name := range []string{"COTERIE_ACCESS_TOKEN_FILE", "COTERIE_SECRET_FILE", "COTERIE_CERT_KEY", "COTERIE_CERT"} {
 		// The read of a named pipe could wait forever.
 		if info, err := os.Stat(os.Getenv(name)); err == nil && info.Mode().IsRegular() {
-			content, _ := os.ReadFile(os.Getenv(name))
+			content, _ := readWithoutMark(os.Getenv(name))
 			texts = append(texts, string(content))
 		}
 	}

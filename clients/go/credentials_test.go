@@ -12,7 +12,7 @@ import (
 // The conformance suite has the cases that all clients share.
 func TestCredentialsOfTheEnvironmentAreMaskedBeforeTheCut(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(file, []byte("the-new-secret, the-old-secret\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("\ufeffthe-old-secret, the-new-secret\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("COTERIE_SECRET_FILE", file)
