@@ -150,7 +150,10 @@ class Node:
         self._check_address()
 
     def _check_is_same_node(self) -> None:
-        kept, wanted = parse_settings(SETTINGS.read_text()), parse_settings(self.settings())
+        kept, wanted = (
+            parse_settings(SETTINGS.read_text("utf-8-sig")),
+            parse_settings(self.settings()),
+        )
         for key in ("cluster", "node", "listen", "peers"):
             if kept.get(key) != wanted.get(key):
                 raise Failed(
@@ -274,7 +277,9 @@ class Backups:
     def check(self) -> None:
         """Check the arguments against the files of this machine."""
         if self.certs is None:
-            if not SETTINGS.exists() or parse_settings(SETTINGS.read_text()).get("access"):
+            if not SETTINGS.exists() or parse_settings(SETTINGS.read_text("utf-8-sig")).get(
+                "access"
+            ):
                 raise Failed(
                     "this machine has no node without tokens; give --certs and the endpoints"
                 )

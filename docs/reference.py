@@ -53,6 +53,8 @@ def settings() -> str:
         "`--round-trip-ms`. Options override environment variables, which override the file.",
         "`coterie serve --print-config` shows the effective values and their sources.",
         "",
+        "The TOML file and the files that it names must be UTF-8. A byte-order mark at the start of a file is ignored.",
+        "",
         "If a value is invalid, the node does not start. The error message lists all invalid values, with their",
         "source and the expected format. Durations are text such as `30s`, or numbers of milliseconds. Sizes are",
         "text such as `64MiB`, or numbers of bytes. Secrets have no command-line option, because all users of a",

@@ -7,14 +7,18 @@ import os
 import ssl
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trustme
+from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
+from coterie.cli.support import exits
 from coterie.config.certificates import Certificates, load_all, validity_text
 from coterie.config.loading import load
 from coterie.config.settings import ConfigError
+from coterie.errors import NoLeader
 from coterie.gateway.routes.metrics import certificate_metrics
 
 END = datetime.now(UTC).replace(microsecond=0) + timedelta(days=30)
@@ -76,6 +80,44 @@ def test_a_certificate_for_another_node_is_reported_and_not_used(tmp_path: Path)
     with pytest.raises(ConfigError, match='tls_cert: .* would be rejected: .* the DNS name "n1"'):
         own.renew()
     connect(own.client, own.server)
+
+
+def test_the_files_may_have_a_byte_order_mark(tmp_path: Path) -> None:
+    """OpenSSL skips it."""
+    write(tmp_path, trustme.CA())
+    for file in tmp_path.iterdir():
+        file.write_text(file.read_text(), encoding="utf-8-sig", newline="\r\n")
+    own = read(tmp_path)
+    connect(own.client, own.server)
+    file = tmp_path / "tls_ca"
+    file.write_text(file.read_text("utf-8-sig"), encoding="utf-16")
+    with pytest.raises(ConfigError, match="tls_ca: .* UTF-8"):
+        own.renew()
+
+
+def test_an_authority_without_key_usage_gets_its_remedy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Plain `openssl req -x509` makes one. Python 3.13 has turned on the strict checks that refuse it."""
+
+    def strict(*arguments: Any, create: Any = ssl.create_default_context, **options: Any) -> Any:
+        context = create(*arguments, **options)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
+
+    def add_extension(
+        builder: Any, value: Any, critical: bool, add: Any = x509.CertificateBuilder.add_extension
+    ) -> Any:
+        return builder if isinstance(value, x509.KeyUsage) else add(builder, value, critical)
+
+    monkeypatch.setattr(ssl, "create_default_context", strict)
+    monkeypatch.setattr(x509.CertificateBuilder, "add_extension", add_extension)
+    write(tmp_path, trustme.CA())
+    with pytest.raises(ConfigError, match="-addext keyUsage=critical,keyCertSign") as raised:
+        read(tmp_path)
+    assert "from tls_ca" not in str(raised.value)
+    hint = exits.address_hint(NoLeader(str(raised.value.__cause__)))
+    assert hint is not None and "-addext keyUsage=critical,keyCertSign" in hint
 
 
 def test_a_file_is_tried_again_although_it_looks_the_same(tmp_path: Path) -> None:

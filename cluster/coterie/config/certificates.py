@@ -14,7 +14,9 @@ from typing import Any, ClassVar, Final
 
 from coterie.api.conditions import CONDITIONS
 from coterie.config.settings import Config, ConfigError
+from coterie.config.strict_tls import remedy_for
 from coterie.config.values import reason_of
+from coterie.text import read_bytes
 
 EXPIRES_SOON_S: Final = -CONDITIONS["certificate_expires"].threshold // 1_000
 _EXPIRED: Final = 10
@@ -80,7 +82,7 @@ class Certificates:
         contents = []
         for setting, path in zip(self.settings, (self._cert, self._key, self._ca), strict=True):
             with _reading(f'{setting}: "{path}"', "a file"):
-                contents.append(b"" if path is None else path.read_bytes())
+                contents.append(b"" if path is None else read_bytes(path))
         if contents == self._loaded:
             return False
         server, client = self._contexts()
@@ -91,7 +93,7 @@ class Certificates:
         return True
 
     def _contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        with _reading(f'tls_ca: "{self._ca}"', "certificates of the authority (PEM)"):
+        with _reading(f'tls_ca: "{self._ca}"', "certificates of the authority (PEM in UTF-8)"):
             server = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self._ca)
             client = ssl.create_default_context(ssl.Purpose.SERVER_AUTH, cafile=self._ca)
         server.verify_mode = ssl.CERT_REQUIRED
@@ -102,7 +104,7 @@ class Certificates:
     def _load_key(self, context: ssl.SSLContext) -> None:
         cert, key, _ = self.settings
         named = f'{cert} and {key}: "{self._cert}" and "{self._key}"'
-        with _reading(named, "a certificate and its own key (PEM, without a password)"):
+        with _reading(named, "a certificate and its own key (PEM in UTF-8, without a password)"):
             # OpenSSL would wait for a password from the terminal.
             context.load_cert_chain(self._cert, self._key, password="")
 
@@ -124,7 +126,8 @@ class Certificates:
             if error.verify_code == _EXPIRED:
                 return 0.0, " or ".join(dict.fromkeys((cert, self.authority)))
             why = f'{cert}: "{self._cert}" would be rejected: {error.verify_message}'
-            raise ConfigError([f"{why}; use {self.expected.format(self._node)}"]) from error
+            remedy = remedy_for(error.verify_message) or f"use {self.expected.format(self._node)}"
+            raise ConfigError([f"{why}; {remedy}"]) from error
         except ssl.SSLError as error:
             why = f'{cert}: "{self._cert}" fails in a handshake: {error.reason}'
             raise ConfigError([f"{why}; use {self.expected.format(self._node)}"]) from error
@@ -156,7 +159,7 @@ class ApiCertificates(Certificates):
         server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         server.options |= ssl.OP_NO_RENEGOTIATION
         if self._ca is not None:
-            with _reading(f'http_tls_client_ca: "{self._ca}"', "certificates (PEM)"):
+            with _reading(f'http_tls_client_ca: "{self._ca}"', "certificates (PEM in UTF-8)"):
                 server.load_verify_locations(self._ca)
             server.verify_mode = ssl.CERT_OPTIONAL
         self._load_key(server)
@@ -164,7 +167,7 @@ class ApiCertificates(Certificates):
         client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         client.check_hostname = False
         client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        with _reading(f'http_tls_cert: "{self._cert}"', "a certificate (PEM)"):
+        with _reading(f'http_tls_cert: "{self._cert}"', "a certificate (PEM in UTF-8)"):
             client.load_verify_locations(self._cert)
         return server, client
 
@@ -193,6 +196,8 @@ def _reading(named: str, wanted: str) -> Iterator[None]:
         raise ConfigError([f"{named} cannot be used{why}; expected {wanted}"]) from error
     except OSError as error:
         raise ConfigError([f"{named} cannot be read: {reason_of(error)}"]) from error
+    except ValueError as error:
+        raise ConfigError([f"{named} {error}"]) from error
 
 
 def validity_text(expires_s: float, now_s: float) -> str:

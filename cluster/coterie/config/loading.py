@@ -7,6 +7,7 @@ value prevents the start. The message lists all invalid values with their source
 from __future__ import annotations
 
 import difflib
+import reprlib
 import socket
 import tomllib
 from collections.abc import Callable, Mapping
@@ -35,6 +36,7 @@ from coterie.config.values import (
     parse_text,
     read_secrets,
 )
+from coterie.text import read_text
 
 # Variables with this prefix that are not settings of a node: those of the command line, and those
 # that `coterie lock` sets for its command.
@@ -311,11 +313,17 @@ def _read_table(file: Path, problems: list[str]) -> dict[str, object]:
     table.
     """
     try:
-        return tomllib.loads(file.read_text(encoding="utf-8"))
+        return tomllib.loads(read_text(file))
     except OSError as error:
         problems.append(f'config: "{file}" cannot be read: {error.strerror}; correct the path')
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except tomllib.TOMLDecodeError as error:
         problems.append(f'config: "{file}" is not valid TOML: {error}; correct that line')
+    except ValueError as error:
+        problems.append(f'config: "{file}" {error}')
+    except RecursionError:
+        problems.append(
+            f'config: "{file}" is nested too deeply; check that it is a file of settings'
+        )
     return {}
 
 
@@ -363,5 +371,6 @@ def _missing(entry: Setting) -> str:
 def _quoted(raw: object) -> str:
     if isinstance(raw, tuple):
         raw = ",".join(map(str, raw))
-    text = str(raw) if isinstance(raw, (str, Path)) else repr(raw)
+    # `repr` would fail for a table with thousands of levels.
+    text = str(raw) if isinstance(raw, (str, Path)) else reprlib.repr(raw)
     return f'"{text}"' if len(text) <= 80 else f'"{text[:77]}…"'

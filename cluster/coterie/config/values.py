@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from coterie.api.access import CERTIFICATES, FRONTS
 from coterie.api.schema.durations import ms_of
+from coterie.text import read_text
 
 SECRET_LENGTH_MIN = 16
 KEYS_MAX = 16
@@ -267,6 +268,9 @@ def parse_keys(raw: object) -> tuple[str, ...]:
     for number, key in enumerate(keys, 1):
         if len(key) < SECRET_LENGTH_MIN:
             raise ValueError(f"has a key (number {number}) of {len(key)} characters; {hint}")
+        # Python decodes invalid bytes in the environment to surrogates.
+        if re.search("[\\ud800-\\udfff]", key):
+            raise ValueError(f"has a key (number {number}) that is not UTF-8 text; {hint}")
     return keys
 
 
@@ -277,11 +281,10 @@ def read_secrets(path: Path) -> tuple[str, ...]:
         ValueError: the file cannot be used; the message ends with the solution.
     """
     try:
-        lines = path.read_text(encoding="utf-8").splitlines()
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else "not UTF-8 text"
+        lines = read_text(path).splitlines()
+    except OSError as error:
         raise ValueError(
-            f"cannot be read: {reason}; create one with: "
+            f"cannot be read: {error.strerror}; create one with: "
             f"(umask 077; head -c 32 /dev/urandom | base64 > {path})"
         ) from error
     return parse_keys(lines)

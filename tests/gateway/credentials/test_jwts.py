@@ -124,6 +124,17 @@ def test_a_jwt_needs_no_kid_if_its_issuer_has_one_key(provider: Provider, is_nam
         issuers.read(jwt.encode(claims, provider.keys["RS256"], "RS256", {"kid": "retired"}))
 
 
+def test_the_keys_are_utf_8_with_or_without_a_mark(provider: Provider) -> None:
+    text = provider.file.read_text()
+    provider.file.write_text(text, encoding="utf-8-sig")
+    issuers = JwtIssuers({"main": ISSUER}, "coterie", provider.file.parent)
+    for content, problem in ((text.encode("utf-16"), "is not UTF-8"), (b"[" * 100_000, "JWKS")):
+        provider.file.write_bytes(content)
+        with pytest.raises(ConfigError, match=problem):
+            issuers.renew()
+    assert issuers.read(provider.sign())[0] == ROLE
+
+
 async def test_invalid_jwts_are_refused(node: Node, provider: Provider, tmp_path: Path) -> None:
     """The response contains the reason."""
     await node.set_role(ROLE, "admin *")

@@ -6,8 +6,8 @@ from typing import Any
 
 import click
 
-from coterie.cli.support import exact_json
-from coterie.cli.support.verbs import CliParameter, Verb, command_alone, option, read_input
+from coterie.cli.support import exact_json, inputs
+from coterie.cli.support.verbs import CliParameter, Verb, command_alone, option
 from coterie.client.rpc import operations
 
 
@@ -19,7 +19,7 @@ def read_commands(values: dict[str, Any]) -> dict[str, Any]:
     """
     file = values["commands"]
     try:
-        commands = parse_commands(read_input(file, "FILE").decode())
+        commands = parse_commands(inputs.read_text(file, "FILE"))
     except ValueError as error:
         raise click.BadParameter(f"{file}: {error}", param_hint="FILE") from None
     return {**values, "commands": commands}
@@ -44,7 +44,7 @@ def parse_commands(text: str) -> list[Any]:
         return whole
     return [
         _parse_line(line.strip(), number)
-        for number, line in enumerate(text.splitlines(), 1)
+        for number, line in enumerate(inputs.lines_of(text), 1)
         if line.strip() and not line.lstrip().startswith("#")
     ]
 

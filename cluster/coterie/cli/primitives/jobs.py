@@ -5,13 +5,14 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from coterie.api.jobs import OPERATIONS, STATES
+from coterie.api.schema.operations import BODY_BYTES_LIMIT
 from coterie.cli.primitives.job_selection import FAILURES, LIST, PURGE, RETRY
+from coterie.cli.support import inputs
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import (
@@ -22,7 +23,6 @@ from coterie.cli.support.verbs import (
     option,
     parse_json,
     part,
-    standard_input,
     with_json_data,
 )
 from coterie.client.rpc import operations
@@ -30,6 +30,9 @@ from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
+
+LINES_BYTES_MAX = 256 << 20
+"""All input of `put --lines`, which is read and checked before the first job is put."""
 
 TUBES = NameSource(operations.list_tubes.path, "tubes", "tube")
 _JOBS = part("job", is_many=True)
@@ -70,27 +73,35 @@ def with_bodies(values: dict[str, Any]) -> dict[str, Any]:
     Raises:
         click.UsageError: no body, or contradictory options.
     """
-    lines, files = values.pop("lines"), values.pop("files")
-    bodies: list[str | bytes] = list(values["body"])
-    if bodies and files:
+    lines, files, is_json = values.pop("lines"), values.pop("files"), values.pop("json")
+    bodies: list[Any] = list(values["body"] or files or [inputs.STANDARD_INPUT])
+    # Without --json or --lines, a body can be binary, so it keeps all its bytes.
+    read = inputs.read_text if is_json else inputs.read_bytes
+    if values["body"] and files:
         raise click.UsageError("use BODY arguments or --file, not both")
-    for file in files:
-        try:
-            bodies.append(Path(file).read_bytes())
-        except OSError as error:
-            raise click.BadParameter(f"{file}: {error.strerror}", param_hint="--file") from None
-    if not bodies or "-" in bodies:
-        text = standard_input("missing body")
-        # The last line end belongs to the line, not to a job.
-        rows = text.splitlines() if lines else [text]
-        at = bodies.index("-") if bodies else 0
-        bodies[at : at + 1] = rows
-    elif lines:
+    if lines and (files or inputs.STANDARD_INPUT not in bodies):
         raise click.UsageError("--lines needs standard input")
+    if files:
+        bodies = [read(file, "--file", BODY_BYTES_LIMIT) for file in files]
+    elif inputs.STANDARD_INPUT in bodies:
+        at = bodies.index(inputs.STANDARD_INPUT)
+        bodies[at : at + 1] = (
+            _read_lines() if lines else [read(bodies[at], "body", BODY_BYTES_LIMIT)]
+        )
     if values["key"] is not None and len(bodies) > 1:
         raise click.UsageError("--job-key is unique; use it with one body")
-    parsed = map(parse_json, bodies) if values.pop("json") else bodies
+    parsed = map(parse_json, bodies) if is_json else bodies
     return with_retry(values) | {"body": tuple(parsed)}
+
+
+def _read_lines() -> list[str]:
+    """Return the lines of standard input, if each of them can fit into a request."""
+    lines = inputs.lines_of(inputs.read_text(inputs.STANDARD_INPUT, "body", LINES_BYTES_MAX))
+    for number, line in enumerate(lines, 1):
+        if len(line) > BODY_BYTES_LIMIT:
+            message = f"line {number} is larger than {BODY_BYTES_LIMIT} bytes"
+            raise click.BadParameter(message, param_hint="body")
+    return lines
 
 
 def with_error(values: dict[str, Any]) -> dict[str, Any]:
@@ -176,7 +187,9 @@ GROUP = PrimitiveCommand(
             one_request_per="body",
             is_batched=True,
             details="Up to 100 jobs are put at once, all or none. The command ends at the first "
-            "refusal; the jobs that it has printed are those of the first bodies.",
+            "refusal; the jobs that it has printed are those of the first bodies.\n\n"
+            "With --lines or --json, the input must be UTF-8, and a byte-order mark is dropped. --lines reads up to "
+            "256 MiB, and ignores blank lines at the end. Any other body keeps all its bytes.",
             columns=_COLUMNS,
             id_field="job",
             examples=(

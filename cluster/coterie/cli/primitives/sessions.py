@@ -65,6 +65,8 @@ def with_meta(body: dict[str, Any]) -> dict[str, Any]:
             meta[key] = json.loads(value)
         except ValueError:
             meta[key] = value
+        except RecursionError:
+            raise click.BadParameter(f'"{key}" is nested too deeply', param_hint="--meta") from None
     return {**body, "meta": meta} if meta else body
 
 

@@ -161,7 +161,7 @@ class HoldingRun:
                 await self._ensure_semaphore(self.limit)
             # Without the arguments: they may be secrets, and every client can list sessions.
             meta = {
-                "command": self.command[0][:200],
+                "command": self.command[0][:200].encode(errors="replace").decode(),
                 "host": os.uname().nodename,
                 "pid": os.getpid(),
             }

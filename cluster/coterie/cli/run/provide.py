@@ -31,6 +31,7 @@ from coterie.cli.support.options import (
     label_option,
     setting,
 )
+from coterie.cli.support.strict import check_text
 from coterie.cli.support.verbs import payload
 from coterie.client.leases.session import SESSION_ENDED
 from coterie.client.rpc import operations, requests
@@ -295,7 +296,9 @@ class ProvideCommand(click.Command):
     "provide", cls=ProvideCommand, short_help="Offer tickets while this runs.", epilog=EPILOG
 )
 @click.argument("resource", shell_complete=completer(RESOURCES))
-@click.argument("tickets", nargs=-1, required=True, metavar="TICKET[=DATA]...")
+@click.argument(
+    "tickets", nargs=-1, required=True, type=click.UNPROCESSED, metavar="TICKET[=DATA]..."
+)
 @label_option("A label of all these tickets")
 @setting(
     "--ttl ttl_ms",
@@ -316,6 +319,8 @@ def command(
     """Offer tickets of RESOURCE to "coterie claim" and other clients, while this runs."""
     parts = [ticket.partition("=") for ticket in tickets]
     data = {name: payload(value) if sign else None for name, sign, value in parts}
+    for name in data:
+        check_text(name, "TICKET")
     if len(data) < len(tickets):
         raise click.UsageError("name each ticket only once")
     provider = Provider(blocking_client(endpoints, timeout_ms), resource, data, labels, ttl_ms)

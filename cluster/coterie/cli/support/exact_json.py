@@ -14,7 +14,10 @@ def loads(text: str | bytes) -> Any:
     Raises:
         ValueError: it is not valid JSON.
     """
-    return json.loads(text, parse_float=_number, parse_constant=_refuse)
+    try:
+        return json.loads(text, parse_float=_number, parse_constant=_refuse)
+    except RecursionError:
+        raise ValueError("it is nested too deeply") from None
 
 
 def dumps(value: object, indent: int = 0) -> str:

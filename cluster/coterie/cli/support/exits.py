@@ -14,6 +14,7 @@ import click
 
 from coterie.api.hints import hint_of
 from coterie.client.rpc.retry import is_refusal
+from coterie.config.strict_tls import remedy_for
 from coterie.errors import CoterieError, LockHeld, NoTicketFree, Refused, SemaphoreFull
 
 DONE = 0
@@ -110,7 +111,10 @@ def address_hint(error: CoterieError) -> str | None:
     if "certificate has expired" in detail:
         return "renew the certificate of the node, and replace the files; running nodes load them within seconds"
     if "CERTIFICATE_VERIFY_FAILED" in detail:
-        return "add the authority that signed the certificate with --ca FILE or COTERIE_CA"
+        return (
+            remedy_for(detail)
+            or "add the authority that signed the certificate with --ca FILE or COTERIE_CA"
+        )
     if error.code == "certificate_missing":
         return "add a certificate with --cert FILE or COTERIE_CERT"
     # Names used by OpenSSL before 3.2, and since.

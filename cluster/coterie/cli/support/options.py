@@ -6,6 +6,7 @@ The clients are imported when they are used, so that every command starts quickl
 from __future__ import annotations
 
 import logging
+import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -16,6 +17,7 @@ import click
 from coterie.api.schema.durations import MS_MAX, ms_of
 from coterie.cli.support.rendering import FORMATS
 from coterie.client.rpc import operations
+from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.responses import ClusterView
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy, parse_endpoints
 
@@ -27,6 +29,8 @@ if TYPE_CHECKING:
     from coterie.config.settings import Config
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+NOT_A_HEADER = "has a line break or another invisible character; remove it"
 
 # Commands report errors themselves; the client's log is for programs.
 logging.getLogger("coterie").addHandler(logging.NullHandler())
@@ -70,6 +74,18 @@ class Size(click.ParamType):  # type: ignore[type-arg]
             return parse_bytes(value)
         except ValueError as error:
             self.fail(f'"{value}" {error}', param, ctx)
+
+
+class HeaderText(click.ParamType):  # type: ignore[type-arg]
+    """A text that is sent in a header of HTTP."""
+
+    name = "text"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Refuse control characters, without showing the text: it can be a secret."""
+        if not value.isprintable():
+            self.fail(NOT_A_HEADER, param, ctx)
+        return str(value)
 
 
 class Label(click.ParamType):  # type: ignore[type-arg]
@@ -164,11 +180,14 @@ def tls_context() -> ssl.SSLContext | None:
         raise click.UsageError("--cert-key needs --cert")
     import ssl
 
-    option, hint = "ca", "use a PEM file with the certificates of the authorities to trust"
+    option, hint = (
+        "ca",
+        "use a PEM file with the certificates of the authorities to trust, in UTF-8",
+    )
     try:
         context = ssl.create_default_context(cafile=files.get("ca"))
         if cert := files.get("cert"):
-            option, hint = "cert", "use PEM files with a certificate and its key"
+            option, hint = "cert", "use PEM files with a certificate and its key, in UTF-8"
             context.load_cert_chain(cert, files.get("cert-key"))
     except OSError as error:
         is_wrong = isinstance(error, ssl.SSLError)
@@ -242,6 +261,19 @@ def _tls_option(name: str, text: str) -> Callable[[F], F]:
     )
 
 
+def _check_access_token(_: click.Context, __: click.Parameter, endpoints: object) -> object:
+    """Refuse an access token that cannot be sent; otherwise, a write would seem to have an unknown outcome."""
+    file = os.environ.get("COTERIE_ACCESS_TOKEN_FILE")
+    # A pipe can be read only once, and a missing file may appear later.
+    if os.environ.get("COTERIE_ACCESS_TOKEN") or (file and os.path.isfile(file)):  # noqa: PTH113 - never raises
+        try:
+            if not all(map(str.isprintable, authorization().values())):
+                raise click.UsageError(f"the access token {NOT_A_HEADER}")
+        except (OSError, ValueError) as error:
+            raise click.UsageError(str(error)) from None
+    return endpoints
+
+
 # Commands use them by `tls_context()`.
 tls_options = stacked(*(_tls_option(name, text) for name, text in _TLS_OPTIONS.items()))
 cluster_options = stacked(
@@ -250,6 +282,7 @@ cluster_options = stacked(
         type=EndpointList(),
         envvar="COTERIE_ENDPOINTS",
         default=DEFAULT_ENDPOINTS,
+        callback=_check_access_token,
         help="Nodes of the cluster; any of them will do.  [COTERIE_ENDPOINTS, else ports 7101 to "
         "7103 of this machine]",
     ),

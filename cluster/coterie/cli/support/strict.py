@@ -1,4 +1,4 @@
-"""Refuse mistakes that click would accept: a missing subcommand, and options that have no effect.
+"""Refuse mistakes that click would accept: a missing subcommand, options that have no effect, and invalid text.
 
 For example, click uses the last of repeated options, without an error.
 """
@@ -27,16 +27,21 @@ class StrictGroup(click.Group):
 def check_options(command: click.Command, args: Sequence[str], before: Sequence[str] = ()) -> None:
     """Refuse a repeated option with a single value, and one of a group that its command does not have.
 
-    All other mistakes are left to click.
+    Also refuse a text that is not UTF-8. All other mistakes are left to click.
 
     Args:
         before: the options that were given to the groups of this command.
 
     Raises:
-        click.UsageError: an option would be ignored.
+        click.UsageError: an option would be ignored, or cannot be sent.
     """
     context = click.Context(command, resilient_parsing=True, help_option_names=[])
-    _, rest, given = command.make_parser(context).parse_args(list(args))
+    values, rest, given = command.make_parser(context).parse_args(list(args))
+    for parameter in filter(_is_text, command.params):
+        value = values.get(str(parameter.name)) or parameter.resolve_envvar_value(context)
+        for each in value if isinstance(value, list | tuple) else [value]:
+            if isinstance(each, str):
+                check_text(each, parameter.get_error_hint(context))
     flags = list(before)
     for option in given:
         if isinstance(option, click.Option) and not option.multiple:
@@ -52,6 +57,26 @@ def check_options(command: click.Command, args: Sequence[str], before: Sequence[
         # Every command that connects to a cluster sends the access token.
         if ("--endpoints" if flag == "--token-file" else flag) not in known:
             raise click.UsageError(f'{flag} has no effect on the command "{command.name}"')
+
+
+def _is_text(parameter: click.Parameter) -> bool:
+    """Return False for names of files, payloads and the words of a command, which may have any bytes."""
+    is_file = isinstance(parameter.type, click.Path | click.File) or parameter.metavar in {
+        "FILE",
+        "DIR",
+    }
+    return not is_file and parameter.type is not click.UNPROCESSED
+
+
+def check_text(text: str, parameter: str) -> None:
+    """Raise click.BadParameter if an argument is not UTF-8."""
+    try:
+        # Python decodes invalid bytes in arguments to surrogates.
+        text.encode()
+    except UnicodeEncodeError:
+        shown = text[:80].encode(errors="surrogateescape").decode(errors="backslashreplace")
+        message = f'"{shown}" is not UTF-8 text; check the encoding of your terminal or script'
+        raise click.BadParameter(message, param_hint=parameter) from None
 
 
 def refuse_option(flag: str, why: str) -> None:

@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeAlias
 from urllib.parse import quote
 
@@ -28,6 +27,7 @@ from coterie.cli.support import exact_json, exits, rendering
 from coterie.cli.support.completion import NameSource, completer
 from coterie.cli.support.options import (
     Duration,
+    HeaderText,
     Label,
     Size,
     Wait,
@@ -41,7 +41,7 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.session_names import add_session_names
-from coterie.cli.support.strict import StrictGroup
+from coterie.cli.support.strict import StrictGroup, check_text
 from coterie.cli.support.waiting import showing_wait
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.requests import Operation, Request, Response, ResponseBody
@@ -250,7 +250,7 @@ _STALE = click.option(
 _KEY = click.option(
     "--key",
     "request_key",  # A job has a key as well.
-    metavar="TEXT",
+    type=HeaderText(),
     help="Idempotency-Key: a repeat with the same key takes effect once.",
 )
 
@@ -292,7 +292,7 @@ def _epilog(examples: Iterable[str]) -> str:
 
 def _parameter(parameter: CliParameter) -> click.Parameter:
     settings: dict[str, Any] = {
-        "type": Wait() if parameter.name == "wait" else _type_of(parameter.kind),
+        "type": _type_of(parameter),
         "envvar": parameter.environ,
     }
     if parameter.completion is not None:
@@ -323,7 +323,15 @@ def _parameter(parameter: CliParameter) -> click.Parameter:
     )
 
 
-def _type_of(kind: Kind) -> Any:
+def _type_of(parameter: CliParameter) -> Any:
+    kind = parameter.kind
+    if parameter.name == "wait":
+        return Wait()
+    if parameter.location == "bearer":
+        return HeaderText()
+    if kind == "payload":
+        # It may have any bytes, unlike a name; see `strict.check_text`.
+        return click.UNPROCESSED
     if isinstance(kind, tuple):
         return click.Choice(kind)
     if kind == "number":
@@ -634,11 +642,12 @@ def _exact(answer: Response) -> dict[str, Any]:
     return ResponseBody(exact_json.loads(answer.text))
 
 
-def parse_json(text: str | bytes) -> object:
+def parse_json(text: str) -> object:
     """Return the value of a payload that was given with `--json`."""
+    check_text(text, "--json")
     try:
         value = exact_json.loads(text)
-    except (ValueError, RecursionError) as error:
+    except ValueError as error:
         raise click.BadParameter(f"invalid JSON: {error}", param_hint="--json") from None
     return value if value is None or isinstance(value, str) else msgspec.Raw(text.strip())
 
@@ -671,22 +680,3 @@ def token_pairs(texts: Iterable[str], metavar: str) -> Iterator[tuple[str, int]]
         if not name or not token.isdecimal():
             raise click.BadParameter(f'"{text}" is not {metavar}', param_hint=metavar)
         yield name, int(token)
-
-
-def read_input(file: str, parameter: str) -> bytes:
-    """Read the file that a parameter names; `-` is standard input."""
-    try:
-        return standard_input(f"{parameter} -") if file == "-" else Path(file).read_bytes()
-    except OSError as error:
-        raise click.BadParameter(f"{file}: {error.strerror}", param_hint=parameter) from None
-
-
-def standard_input(missing: str) -> bytes:
-    """Read standard input.
-
-    Raises:
-        click.UsageError: it is a terminal. The message starts with `missing`.
-    """
-    if sys.stdin.isatty():
-        raise click.UsageError(f"{missing}: use an argument, or standard input")
-    return sys.stdin.buffer.read()

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from coterie.text import read_text
+
 
 def authorization(token: str | Path | None = None) -> dict[str, str]:
     """Return the header field with the access token; empty if there is none.
@@ -15,13 +17,17 @@ def authorization(token: str | Path | None = None) -> dict[str, str]:
 
     Raises:
         OSError: the file cannot be read.
+        ValueError: the file is too large, or not UTF-8.
     """
     if token is None:
         token = os.environ.get("COTERIE_ACCESS_TOKEN")
         if not token and (file := os.environ.get("COTERIE_ACCESS_TOKEN_FILE")):
             token = Path(file)
     if isinstance(token, Path):
-        token = token.read_text()
+        try:
+            token = read_text(token)
+        except ValueError as error:
+            raise ValueError(f'the file of the access token, "{token}", {error}') from None
     return {"Authorization": f"Bearer {token.strip()}"} if token else {}
 
 

@@ -68,6 +68,6 @@ def _read(sources: Iterable[str | Path]) -> set[str]:
                 texts.append(source)
             # The read of a named pipe could wait forever.
             elif source.is_file():
-                texts.append(source.read_text(errors="replace"))
+                texts.append(source.read_text("utf-8-sig", errors="replace"))
     parts = (part.strip() for text in texts for part in re.split("[,\n]", text))
     return {part for part in parts if len(part) >= _LENGTH_MIN}

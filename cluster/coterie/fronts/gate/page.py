@@ -12,6 +12,7 @@ from string import Template
 from typing import Final
 
 from coterie.fronts.gate.keeper import View
+from coterie.text import read_text
 
 TEMPLATE_BYTES_MAX: Final = 64 * 1024
 
@@ -49,9 +50,7 @@ class WaitingPage:
     """
 
     def __init__(self, file: Path | None = None):
-        if len(data := (file or _DEFAULT).read_bytes()) > TEMPLATE_BYTES_MAX:
-            raise ValueError(f"has more than {TEMPLATE_BYTES_MAX} bytes; link to images and styles")
-        self._template = Template(data.decode())
+        self._template = Template(read_text(file or _DEFAULT, TEMPLATE_BYTES_MAX))
 
     def render(self, room: str, view: View) -> bytes:
         """Return the page for a visitor."""

@@ -11,6 +11,7 @@ import jwt
 
 from coterie.config.settings import ConfigError
 from coterie.host.clock import SKEW_MS_MAX
+from coterie.text import read_text
 
 ALGORITHMS: Final = ("RS256", "ES256")
 
@@ -50,9 +51,12 @@ class JwtIssuers:
         for name in self._names.values():
             file = self._folder / f"{name}.json"
             try:
-                text = file.read_text(encoding="utf-8")
-            except (OSError, UnicodeDecodeError):
+                text = read_text(file)
+            except OSError:
                 text = ""
+            except ValueError as error:
+                problems.append(f'jwt_keys: "{file}" {error}')
+                continue
             if text == self._texts.get(name):
                 continue
             if keys := _keys_in(text):
@@ -118,7 +122,7 @@ def _ms_of(claims: Mapping[str, Any], name: str) -> int:
 def _keys_in(text: str) -> dict[str | None, jwt.PyJWK]:
     try:
         found = jwt.PyJWKSet.from_json(text).keys
-    except (AttributeError, TypeError, ValueError, jwt.PyJWTError):
+    except (AttributeError, RecursionError, TypeError, ValueError, jwt.PyJWTError):
         return {}
     usable = [key for key in found if key.algorithm_name in ALGORITHMS]
     keys = {key.key_id: key for key in usable}
