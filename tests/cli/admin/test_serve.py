@@ -144,7 +144,7 @@ async def test_invalid_certificates_end_with_2(tmp_path: Path) -> None:
         reason = json.loads(err.splitlines()[-1])["reason"]
         assert reason.startswith(named)
         assert "cannot be used" in reason
-        assert reason.endswith(("(PEM)", "(PEM, without a password)"))
+        assert reason.endswith(("(PEM in UTF-8)", "(PEM in UTF-8, without a password)"))
 
 
 def test_sigterm_ends_the_start_even_where_exceptions_are_dropped() -> None:
