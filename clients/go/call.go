@@ -124,7 +124,6 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 	if !isRepeatable {
 		timeout = c.config.Timeout
 	}
-	nodes := int64(len(c.config.Endpoints))
 	last := *noResponse(errors.New("the request was not sent"), false)
 	isUnknown := false  // an attempt may have taken effect
 	served := int64(-1) // by the cluster, at the last refusal for lack of capacity
@@ -135,7 +134,7 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 			return nil, &last
 		}
 		sent := time.Now()
-		l := c.transport.current()
+		l := c.transport.current(ctx)
 		response, problem := c.transport.attempt(ctx, l, m, timeout)
 		c.noteToken(m, problem)
 		if problem == nil {
@@ -172,8 +171,9 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 			m.needs = 0 // Only another attempt can bring the outcome.
 		}
 		if !stays && isNodeFailure(problem) && ctx.Err() == nil {
-			c.transport.drop(l, fmt.Errorf("%s: %s", l.url, problem.Detail))
+			c.transport.drop(l, fmt.Errorf("%s: %s", l.node, problem.Detail))
 		}
+		nodes := c.transport.endpoints.count()
 		tryNext := isNodeFailure(problem) && (problem.Code != api.ErrWrongCluster || attempts < nodes)
 		if ctx.Err() == nil && !stays && (!tryNext || isUnknown && !isRepeatable) {
 			return nil, &last

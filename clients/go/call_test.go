@@ -32,7 +32,7 @@ func clientOf(t *testing.T, node fakeNode) *Client {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.transport.http.Transport = node
+	c.transport.endpoints.http.Transport = node
 	t.Cleanup(func() { c.Close() })
 	return c
 }

@@ -93,7 +93,7 @@ func (c *Client) Close() error {
 	closes.Wait()
 	c.close(ErrClosed)
 	err = errors.Join(err, errors.Join(errs...), c.background.stop(closeTimeout))
-	c.transport.http.CloseIdleConnections()
+	c.transport.endpoints.closeIdleConnections()
 	return err
 }
 

@@ -21,7 +21,7 @@ import (
 type Config struct {
 	// Endpoints are nodes of one cluster, as "host:port" or as URLs. The default is
 	// COTERIE_ENDPOINTS, separated by commas, or else the three nodes of "coterie dev". They are
-	// tried in a random order, unless COTERIE_NO_SHUFFLE is set.
+	// tried in a random order, unless COTERIE_NO_SHUFFLE is set. Each address of a name is an endpoint.
 	Endpoints []string
 	// Token returns the access token. It is called for each request, so the token can be replaced.
 	// The default is COTERIE_ACCESS_TOKEN, or else the file named by COTERIE_ACCESS_TOKEN_FILE.

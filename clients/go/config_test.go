@@ -82,7 +82,7 @@ func TestCertificatesFromTheEnvironment(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	response, problem := c.transport.open(t.Context(), c.config.Endpoints[0], message{method: "GET", path: "/"})
+	response, problem := c.transport.open(t.Context(), endpoint{url: c.config.Endpoints[0]}, message{method: "GET", path: "/"})
 	if problem != nil {
 		t.Fatal(problem)
 	}

@@ -37,9 +37,10 @@ type resolver struct {
 
 // resolved is the result of the lookups of one host.
 type resolved struct {
-	addresses []string
-	err       error
-	running   chan struct{} // closed at the end of the lookup in progress; nil without one
+	addresses    []string
+	err          error
+	isPrefetched bool          // no connection has used the result of the first lookup
+	running      chan struct{} // closed at the end of the lookup in progress; nil without one
 }
 
 func newResolver(ctx context.Context, background *group) *resolver {
@@ -69,6 +70,9 @@ func (r *resolver) resolve(ctx context.Context, host string) ([]string, error) {
 	if _, err := netip.ParseAddr(host); err == nil {
 		return []string{host}, nil
 	}
+	if addresses := r.takePrefetched(host); len(addresses) > 0 {
+		return addresses, nil
+	}
 	known, running, wait := r.refresh(host)
 	select {
 	case <-running:
@@ -81,6 +85,37 @@ func (r *resolver) resolve(ctx context.Context, host string) ([]string, error) {
 		return nil, fmt.Errorf("DNS: cannot resolve %s: %w", host, cmp.Or(known.err, errSlowDNS))
 	}
 	return known.addresses, nil
+}
+
+// prefetch starts the first lookup of a host, and returns a channel that is closed at its end.
+func (r *resolver) prefetch(host string) <-chan struct{} {
+	known, running, _ := r.refresh(host)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	known.isPrefetched = true
+	return running
+}
+
+// takePrefetched returns the result of prefetch to the first connection, which then needs no second lookup.
+func (r *resolver) takePrefetched(host string) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	known := r.hosts[host]
+	if known == nil || !known.isPrefetched {
+		return nil
+	}
+	known.isPrefetched = false
+	return known.addresses
+}
+
+// lastAddresses returns the known addresses of a host, without a lookup.
+func (r *resolver) lastAddresses(host string) []string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if known := r.hosts[host]; known != nil {
+		return known.addresses
+	}
+	return nil
 }
 
 // refresh starts a lookup unless one is in progress, and returns how long the caller should wait for it.

@@ -23,15 +23,13 @@ import (
 
 const (
 	clusterHeader = "Coterie-Cluster"
-	// compareTimeout is how long the endpoints have to name their cluster after the first one has responded or failed.
-	compareTimeout = 500 * time.Millisecond
 	// connectTimeout is long, because the node does the work of a handshake even if the client gives up.
 	// Calls have their own time limits.
 	connectTimeout = time.Minute
 	// A node closes a TLS handshake for which it has had no time for 10 s. If all attempts of a new
 	// client fail later than crowdWait, it pauses for up to crowdPause.
 	crowdWait, crowdPause = 9 * time.Second, 5 * time.Second
-	// A single endpoint may be a load balancer that still sends connections to a frozen node. A client
+	// A single URL may be a load balancer that still sends connections to a frozen node. A client
 	// that reconnects there starts up to balancerHandshakes, one after each balancerWait.
 	balancerHandshakes, balancerWait = 4, 1500 * time.Millisecond
 	// busyMoveInterval is the time in which a client regains one move away from a busy node.
@@ -59,16 +57,17 @@ type transport struct {
 	config     Config
 	background *group
 	listener   listener
-	http       *http.Client
+	endpoints  *endpoints
 	served     atomic.Int64 // counts the responses that were not failures of a node
 	// slowness is how long the fastest endpoint took in the comparison of clusters, until the first response.
 	slowness atomic.Int64
 
 	mu       sync.Mutex
-	cluster  string // the id; once it is known, nodes of other clusters refuse our requests
-	position int    // of the current node in the endpoints
-	link     *link  // to the current node; nil until it is needed
-	failures int    // links that have failed since the last response
+	cluster  string   // the id; once it is known, nodes of other clusters refuse our requests
+	link     *link    // to the current node; nil until it is needed
+	next     endpoint // for the next link; zero before the first one
+	failures int64    // links that have failed since the last response
+	isOutage bool     // all endpoints have failed, which was logged
 
 	busyMovesRegained time.Time // when the client has regained all its moves; see allowBusyMove
 	lastBusy          *link     // the link of the last such move, which is current until it is dropped
@@ -77,7 +76,7 @@ type transport struct {
 // A link is the use of one node. When it is dropped, all its attempts fail, so that requests that
 // wait follow the first one that notices a failure.
 type link struct {
-	url       string
+	node      endpoint
 	ctx       context.Context
 	cancel    context.CancelCauseFunc
 	compared  chan struct{} // closed after it
@@ -93,23 +92,27 @@ type reply struct {
 }
 
 func newTransport(ctx context.Context, config Config, background *group, listener listener) *transport {
-	config.Endpoints = shuffled(config.Endpoints)
-	return &transport{ctx: ctx, config: config, background: background, listener: listener, http: &http.Client{
+	resolver := newResolver(ctx, background)
+	client := &http.Client{
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
-			DialContext:         newResolver(ctx, background).dial,
+			DialContext:         resolver.dial,
 			TLSClientConfig:     config.TLS,
 			TLSHandshakeTimeout: connectTimeout,
 			IdleConnTimeout:     time.Minute,
 			MaxIdleConnsPerHost: 64,
-			Proxy: func(r *http.Request) (*url.URL, error) {
-				if r.URL.Scheme != "https" {
-					return nil, nil // a proxy could read and change the requests
-				}
-				return http.ProxyFromEnvironment(r)
-			},
+			Proxy:               proxyFor,
 		},
-	}}
+	}
+	endpoints := newEndpoints(config.Endpoints, resolver, client, proxyFor)
+	return &transport{ctx: ctx, config: config, background: background, listener: listener, endpoints: endpoints}
+}
+
+func proxyFor(r *http.Request) (*url.URL, error) {
+	if r.URL.Scheme != "https" {
+		return nil, nil // a proxy could read and change the requests
+	}
+	return http.ProxyFromEnvironment(r)
 }
 
 // attempt sends a message once. The node has timeout, and the wait of the message, to respond.
@@ -179,7 +182,7 @@ func (t *transport) exchange(ctx context.Context, l *link, m message, timeout ti
 	}
 	ctx, cancel = context.WithTimeoutCause(ctx, m.wait+timeout, errTimeout)
 	defer cancel()
-	response, problem := t.open(ctx, l.url, m)
+	response, problem := t.open(ctx, l.node, m)
 	if problem != nil {
 		return nil, problem
 	}
@@ -210,7 +213,7 @@ func (t *transport) authorize(m *message) *Error {
 }
 
 // open sends a message over HTTP. The caller closes the body of the response.
-func (t *transport) open(ctx context.Context, base string, m message) (*http.Response, *Error) {
+func (t *transport) open(ctx context.Context, node endpoint, m message) (*http.Response, *Error) {
 	// The error does not tell whether anything was sent, because net/http may try several connections.
 	var wasSent atomic.Bool
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(info httptrace.GotConnInfo) {
@@ -220,7 +223,7 @@ func (t *transport) open(ctx context.Context, base string, m message) (*http.Res
 			info.Conn.Close() // The end of the context alone could be noticed after the request was written.
 		}
 	}})
-	request, err := http.NewRequestWithContext(ctx, m.method, base+m.path, bytes.NewReader(m.body))
+	request, err := http.NewRequestWithContext(ctx, m.method, node.url+m.path, bytes.NewReader(m.body))
 	if err != nil {
 		return nil, &Error{Detail: err.Error(), Definite: true}
 	}
@@ -231,7 +234,7 @@ func (t *transport) open(ctx context.Context, base string, m message) (*http.Res
 			request.Header.Set(name, value)
 		}
 	}
-	response, err := t.http.Do(request)
+	response, err := t.endpoints.client(node).Do(request)
 	if err != nil {
 		return nil, noResponse(err, wasSent.Load())
 	}
@@ -258,24 +261,34 @@ func (t *transport) learn(id string) string {
 	return t.cluster
 }
 
-func (t *transport) current() *link {
+// current returns the link for a new attempt. The first link waits for DNS, unless ctx is done.
+func (t *transport) current(ctx context.Context) *link {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if t.next.url == "" {
+		t.mu.Unlock()
+		select {
+		case <-t.endpoints.lookups():
+		case <-ctx.Done():
+		}
+		t.mu.Lock()
+		t.next = cmp.Or(t.next, t.endpoints.all()[0])
+	}
 	if t.link == nil {
-		t.link = t.connect(t.position)
+		t.link = t.connect(t.next)
 	}
 	return t.link
 }
 
-func (t *transport) connect(position int) *link {
-	l := &link{url: t.config.Endpoints[position], compared: make(chan struct{}), ready: make(chan struct{})}
+func (t *transport) connect(node endpoint) *link {
+	l := &link{node: node, compared: make(chan struct{}), ready: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancelCause(t.ctx)
 	t.background.start(func() { t.drop(l, t.serve(l)) })
 	return l
 }
 
-// mayUseBalancer reports whether the client has only one endpoint, which has worked before.
-func (t *transport) mayUseBalancer() bool { return len(t.config.Endpoints) == 1 && t.served.Load() > 0 }
+// mayUseBalancer reports whether the client was given only one URL, which has worked before.
+func (t *transport) mayUseBalancer() bool { return len(t.endpoints.urls) == 1 && t.served.Load() > 0 }
 
 // handshakeWait returns how long an attempt waits for a handshake before it starts another one.
 func (t *transport) handshakeWait(timeout time.Duration) time.Duration {
@@ -292,16 +305,17 @@ func (t *transport) replace(ctx context.Context, old *link, timeout time.Duratio
 		return
 	}
 	defer old.replacing.Unlock()
-	nodes, reason := t.config.Endpoints, fmt.Errorf("%s: %w", old.url, errTimeout)
-	handshakes := len(nodes)
+	last, reason := old.node, fmt.Errorf("%s: %w", old.node, errTimeout)
+	handshakes := t.endpoints.count()
 	if t.mayUseBalancer() {
-		handshakes = balancerHandshakes
+		handshakes = max(handshakes, balancerHandshakes)
 	}
-	for i := 0; i < handshakes && old.ctx.Err() == nil; i++ {
-		ended := newSignal()
+	for i := int64(0); i < handshakes && old.ctx.Err() == nil; i++ {
+		ended, node := newSignal(), t.endpoints.after(last, i == 0 && old.channel.Load() != nil)
+		last = node
 		t.background.start(func() {
 			defer ended.send()
-			t.moveTo(ctx, old, (slices.Index(nodes, old.url)+1+i)%len(nodes), reason)
+			t.moveTo(ctx, old, node, reason)
 		})
 		select {
 		case <-ended:
@@ -316,8 +330,8 @@ func (t *transport) replace(ctx context.Context, old *link, timeout time.Duratio
 
 // moveTo opens a channel to a node, and uses it if old is still the current link then. It drops old
 // if that is no longer current. ctx must end when old is dropped.
-func (t *transport) moveTo(ctx context.Context, old *link, position int, reason error) {
-	l := t.connect(position)
+func (t *transport) moveTo(ctx context.Context, old *link, node endpoint, reason error) {
+	l := t.connect(node)
 	select {
 	case <-l.ready:
 	case <-ctx.Done():
@@ -326,7 +340,7 @@ func (t *transport) moveTo(ctx context.Context, old *link, position int, reason 
 	}
 	t.mu.Lock()
 	if t.link == old && l.channel.Load() != nil {
-		t.link, t.position = l, position
+		t.link = l
 	} else {
 		l.cancel(reason)
 	}
@@ -342,9 +356,9 @@ func (t *transport) serve(l *link) error {
 	// Without pauses, a crowd of new clients would use up the nodes with handshakes that never end.
 	// The pause leaves the next call half of its time.
 	pause := min(crowdPause, t.config.Timeout/2)
-	client := *t.http
-	for t.learn("") == "" && len(t.config.Endpoints) > 1 {
-		err := t.compareClusters(l)
+	client := *t.endpoints.client(l.node)
+	for t.learn("") == "" && t.endpoints.count() > 1 {
+		err := t.compareClusters(l, t.endpoints.all())
 		if err == nil {
 			client.Transport = sharedPool{client.Transport}
 			break
@@ -361,71 +375,19 @@ func (t *transport) serve(l *link) error {
 		// A busy node closes handshakes for which it has no time. HTTP would need even more of them.
 		hasNoResponse := errors.As(err, new(*url.Error))
 		if errors.Is(err, context.DeadlineExceeded) || hasNoResponse && time.Since(began) > attemptTimeout {
-			return fmt.Errorf("%s: %w", l.url, errTimeout)
+			return fmt.Errorf("%s: %w", l.node, errTimeout)
 		}
 		l.channel.Store(ch)
 		setReady()
 		if err == nil {
 			t.listener.connected()
-			return fmt.Errorf("%s: %w", l.url, ch.serve())
+			return fmt.Errorf("%s: %w", l.node, ch.serve())
 		}
-		t.config.Logger.Debug("coterie: no channel; using HTTP", "node", l.url, "error", err)
+		t.config.Logger.Debug("coterie: no channel; using HTTP", "node", l.node.String(), "error", err)
 		if !sleep(l.ctx, redialPause) {
 			return context.Cause(l.ctx)
 		}
 	}
-}
-
-const livenessPath = "/livez"
-
-// compareClusters asks all endpoints for their cluster. If there were several, two clients with
-// these endpoints could hold the same lock.
-//
-// While none responds, they may be busy with a crowd of new clients, so it waits. If all attempts fail
-// only after such a wait, it returns errNoTime.
-func (t *transport) compareClusters(l *link) error {
-	ctx, cancel := context.WithTimeout(l.ctx, connectTimeout)
-	defer cancel()
-	began := time.Now()
-	var firstEnded time.Duration
-	limitTheOthers := sync.OnceFunc(func() {
-		firstEnded = time.Since(began)
-		t.slowness.Store(max(t.slowness.Load(), int64(firstEnded)))
-		time.AfterFunc(max(compareTimeout, firstEnded), cancel)
-	})
-	ids := make([]string, len(t.config.Endpoints))
-	var hasResponse atomic.Bool
-	var probes sync.WaitGroup
-	for i, base := range t.config.Endpoints {
-		spawn(&probes, func() {
-			// The channel reuses the connection to its node, if the response was read to its end.
-			probe := message{method: http.MethodGet, path: livenessPath, closesConnection: base != l.url}
-			if response, problem := t.open(ctx, base, probe); problem == nil {
-				hasResponse.Store(true)
-				ids[i] = response.Header.Get(clusterHeader)
-				io.CopyN(io.Discard, response.Body, 1<<10)
-				response.Body.Close()
-			}
-			limitTheOthers()
-		})
-	}
-	probes.Wait()
-	id := cmp.Or(ids...)
-	switch {
-	case hasResponse.Load():
-	case firstEnded > crowdWait:
-		return errNoTime
-	default:
-		t.slowness.Store(0) // They are not slow, but unreachable.
-	}
-	if slices.ContainsFunc(ids, func(other string) bool { return other != "" && other != id }) {
-		return &Error{Code: api.ErrWrongCluster, Definite: true, Detail: fmt.Sprintf(
-			"the endpoints %q belong to the clusters %q; use those of one cluster", t.config.Endpoints, ids)}
-	}
-	if l.ctx.Err() == nil && t.learn(id) != "" && ids[slices.Index(t.config.Endpoints, l.url)] == "" {
-		return fmt.Errorf("%s: %w", l.url, errTimeout)
-	}
-	return nil
 }
 
 // leave sends new requests to the next node, and reports whether l was the current link.
@@ -435,8 +397,17 @@ func (t *transport) leave(l *link) bool {
 	if t.link != l {
 		return false
 	}
-	t.link, t.position = nil, (t.position+1)%len(t.config.Endpoints)
+	t.link, t.next = nil, t.endpoints.after(l.node, t.failures == 0 && t.served.Load() > 0)
 	return true
+}
+
+// leaveFor sends new requests to this node, if l is the current link.
+func (t *transport) leaveFor(l *link, node endpoint) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.link == l {
+		t.link, t.next = nil, node
+	}
 }
 
 // allowBusyMove reports whether the client may leave the busy node of l now. It counts one move
@@ -449,7 +420,7 @@ func (t *transport) allowBusyMove(l *link) bool {
 	if l != t.link || l == t.lastBusy {
 		return true
 	}
-	moves := max(len(t.config.Endpoints), 3) - 1 // One endpoint may be a load balancer.
+	moves := max(t.endpoints.count(), 3) - 1 // One endpoint may be a load balancer.
 	debt := max(time.Until(t.busyMovesRegained), 0) + busyMoveInterval
 	if debt > time.Duration(moves)*busyMoveInterval {
 		return false
@@ -465,13 +436,14 @@ func (t *transport) drop(l *link, reason error) {
 	if !wasCurrent || t.ctx.Err() != nil {
 		return
 	}
-	t.http.CloseIdleConnections()
+	t.endpoints.closeIdleConnections()
 	t.config.Logger.Debug("coterie: trying the next node", "error", reason)
 	t.mu.Lock()
 	t.failures++
-	isOutage := t.failures == len(t.config.Endpoints)+1
+	isNewOutage := !t.isOutage && t.failures > t.endpoints.count()
+	t.isOutage = t.isOutage || isNewOutage
 	t.mu.Unlock()
-	if isOutage {
+	if isNewOutage {
 		t.config.Logger.Warn("coterie: the cluster is unavailable", "error", reason)
 	}
 }
@@ -480,8 +452,8 @@ func (t *transport) responded() {
 	t.served.Add(1)
 	t.slowness.Store(0)
 	t.mu.Lock()
-	wasOutage := t.failures > len(t.config.Endpoints)
-	t.failures = 0
+	wasOutage := t.isOutage
+	t.failures, t.isOutage = 0, false
 	t.mu.Unlock()
 	if wasOutage {
 		t.config.Logger.Info("coterie: the cluster is available again")

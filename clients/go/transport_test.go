@@ -28,7 +28,7 @@ func TestANewClientDoesNotRepeatSlowHandshakes(t *testing.T) {
 			time.Sleep(8 * time.Second)
 			return http.StatusOK, "{}"
 		})
-		c.transport.config.Endpoints = []string{"http://a:1", "http://b:1", "http://c:1"}
+		c.transport.endpoints.urls = []string{"http://a:1", "http://b:1", "http://c:1"}
 		// Three probes, the handshake, and the read.
 		if _, err := Call(t.Context(), c, api.GetLock{Name: "a"}); err != nil || requests.Load() != 5 {
 			t.Errorf("%d requests, %v", requests.Load(), err)
@@ -53,8 +53,8 @@ func (n *busyNodes) RoundTrip(request *http.Request) (*http.Response, error) {
 func TestANewClientPausesWhileNoNodeHasTimeForIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, nodes := clientOf(t, nil), &busyNodes{wait: 10 * time.Second}
-		c.transport.http.Transport = nodes
-		c.transport.config.Endpoints = []string{"http://a:1", "http://b:1", "http://c:1"}
+		c.transport.endpoints.http.Transport = nodes
+		c.transport.endpoints.urls = []string{"http://a:1", "http://b:1", "http://c:1"}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		if _, err := Call(ctx, c, api.GetLock{Name: "a"}); !isDefinite(err) {
@@ -70,8 +70,8 @@ func TestANewClientPausesWhileNoNodeHasTimeForIt(t *testing.T) {
 func TestANewClientDoesNotPauseAfterAShortOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, nodes := clientOf(t, nil), &busyNodes{wait: 6 * time.Second}
-		c.transport.http.Transport = nodes
-		c.transport.config.Endpoints = []string{"http://a:1", "http://b:1", "http://c:1"}
+		c.transport.endpoints.http.Transport = nodes
+		c.transport.endpoints.urls = []string{"http://a:1", "http://b:1", "http://c:1"}
 		ctx, cancel := context.WithTimeout(t.Context(), 7*time.Second)
 		defer cancel()
 		Call(ctx, c, api.GetLock{Name: "a"})

@@ -9,7 +9,6 @@ import (
 	"iter"
 	"net/http"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -59,7 +58,7 @@ type watch struct {
 
 	after    int64 // all events up to this position were yielded; negative before the first stream
 	last     api.WatchEvent
-	resyncs  int   // nodes in a row that lack the events after the position
+	resyncs  int64 // nodes in a row that lack the events after the position
 	failures int64 // streams in a row without progress
 }
 
@@ -69,28 +68,28 @@ func (w *watch) run(ctx context.Context) error {
 	if _, err := w.client.read(ctx, api.Request{Method: http.MethodGet, Path: "/v1/whoami"}); err != nil {
 		return err
 	}
-	nodes := t.config.Endpoints
-	for i := slices.Index(nodes, t.current().url); ctx.Err() == nil; i++ {
-		err := w.read(ctx, nodes[i%len(nodes)])
+	for node := t.current(ctx).node; ctx.Err() == nil; node = t.endpoints.after(node, w.failures <= 1) {
+		err := w.read(ctx, node)
 		if w.client.awaitsToken(err) {
 			sleep(ctx, retryPause)
 			continue
 		}
 		w.failures++
+		nodes := t.endpoints.count()
 		problem, ok := asError(err)
 		isWrongCluster := errors.Is(err, api.ErrWrongCluster)
-		if err == errBreak || ok && !problem.Retryable && (!isWrongCluster || w.failures >= int64(len(nodes))) {
+		if err == errBreak || ok && !problem.Retryable && (!isWrongCluster || w.failures >= nodes) {
 			return err
 		}
-		if w.failures%int64(len(nodes)) == 0 {
-			sleep(ctx, backoff(firstPause, longestPause, w.failures/int64(len(nodes))-1))
+		if w.failures%nodes == 0 {
+			sleep(ctx, backoff(firstPause, longestPause, w.failures/nodes-1))
 		}
 	}
 	return context.Cause(ctx)
 }
 
 // read yields the events of one stream, until it ends.
-func (w *watch) read(ctx context.Context, node string) error {
+func (w *watch) read(ctx context.Context, node endpoint) error {
 	query := url.Values{"path": {w.path}}
 	if w.after >= 0 {
 		query.Set("after", strconv.FormatInt(w.after, 10))
@@ -101,7 +100,7 @@ func (w *watch) read(ctx context.Context, node string) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	silence := time.AfterFunc(attemptTimeout<<min(w.failures/int64(len(t.config.Endpoints)), 2), cancel)
+	silence := time.AfterFunc(attemptTimeout<<min(w.failures/t.endpoints.count(), 2), cancel)
 	defer silence.Stop()
 	response, problem := t.open(ctx, node, m)
 	if problem != nil {
@@ -146,7 +145,7 @@ func (w *watch) receive(name, id string, data []byte) error {
 		return err
 	case Resync:
 		// A node that has restarted has fewer events than the others.
-		if w.resyncs++; w.resyncs < len(w.client.config.Endpoints) {
+		if w.resyncs++; w.resyncs < w.client.transport.endpoints.count() {
 			return io.EOF
 		}
 		var resync api.WatchResync
