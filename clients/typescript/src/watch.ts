@@ -40,7 +40,8 @@ export class Cursor {
   constructor(
     /** The next stream starts after this log position. */
     public after: number | undefined,
-    readonly nodes: number,
+    /** Their number changes with the addresses of a name. */
+    readonly nodes: { readonly count: number },
   ) {}
 
   /** Return the event of a push if it is new, or "next" if the watch should continue at another node. */
@@ -49,7 +50,7 @@ export class Cursor {
     if (name === "open") return void (this.after ??= (data as WatchOpened).after);
     if (name === "resync") {
       // A node that has restarted has fewer events than the others.
-      if (++this.#resyncs < this.nodes) return "next";
+      if (++this.#resyncs < this.nodes.count) return "next";
       index = (data as WatchResync).from;
     }
     this.#resyncs = 0;
@@ -82,7 +83,7 @@ export async function* watch(
   options: WatchOptions,
 ): AsyncGenerator<WatchEvent | Resync, void> {
   const { nodes } = connection;
-  const cursor = new Cursor(options.after, nodes.count);
+  const cursor = new Cursor(options.after, nodes);
   using scope = new Scope(options.signal, connection.closed);
 
   for (let failures = 1; ; failures++) {

@@ -13,7 +13,7 @@ import { Hold, Lease, usableMs } from "../src/lease.js";
 import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
 import { parseEndpoints, shuffled } from "../src/platform/endpoints.js";
 import { createPlatform } from "../src/platform/node.js";
-import { createLookup } from "../src/platform/resolver.js";
+import { createResolver } from "../src/platform/resolver.js";
 import { mayCloseChannel } from "../src/rpc/channel.js";
 import { Connection, throwIfError } from "../src/rpc/connection.js";
 import { serverSentEvents } from "../src/rpc/http.js";
@@ -144,7 +144,7 @@ test("a signal gets one listener, and a scope follows it only until its end", ()
 });
 
 test("a watch reports lost events only if no node has them", () => {
-  const cursor = new Cursor(5, 2);
+  const cursor = new Cursor(5, { count: 2 });
   const resync = { name: "resync", data: { lost_after: 5, from: 9 }, index: 9 };
   assert.deepEqual([cursor.read(resync), cursor.after], ["next", 5]);
   assert.deepEqual([cursor.read(resync), cursor.after], [{ what: "resync", index: 9 }, 9]);
@@ -406,7 +406,7 @@ test("only the depth of JSON keeps it off a channel, and not the number of its b
 
 test("a lookup outlives its attempt, and its result outlives DNS", async () => {
   const responses: ((fails: boolean) => void)[] = [];
-  const lookup = createLookup(
+  const { lookup } = createResolver(
     new AbortController().signal,
     () =>
       new Promise((resolve, reject) =>

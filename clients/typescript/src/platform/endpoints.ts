@@ -24,3 +24,16 @@ export function shuffled(urls: readonly string[]): string[] {
   for (const url of urls) order.splice(Math.floor(Math.random() * (order.length + 1)), 0, url);
   return order;
 }
+
+/** Return the endpoint for one of several addresses of a name, as messages show it. Any other endpoint is a base URL. */
+export function atAddress(url: string, address: string): string {
+  return `${url} (${address})`;
+}
+
+export function urlOf(endpoint: string): string {
+  return endpoint.split(" (")[0]!;
+}
+
+export function addressOf(endpoint: string): string | undefined {
+  return endpoint.split(" (")[1]?.slice(0, -1);
+}

@@ -8,8 +8,9 @@ import { restoreEnvironment } from "./before-ws.js";
 import { WebSocket } from "ws";
 import { locally, messageOf } from "../errors.js";
 import { onAbort } from "../signals.js";
+import { createAddresses, routeTo } from "./addresses.js";
 import { parseEndpoints, shuffled } from "./endpoints.js";
-import { createLookup } from "./resolver.js";
+import { createResolver } from "./resolver.js";
 import type { ConnectionOptions, Platform } from "./types.js";
 
 restoreEnvironment();
@@ -32,19 +33,21 @@ export function createPlatform({
     );
   }
   const closed = new AbortController();
-  const lookup = createLookup(closed.signal);
+  const resolver = createResolver(closed.signal);
+  const { lookup } = resolver;
   const agents = {
     http: new http.Agent({ keepAlive: true, lookup }),
     https: new https.Agent({ keepAlive: true, lookup, ...tls }),
   };
-  const urls = parseEndpoints(
-    endpoints ?? (process.env.COTERIE_ENDPOINTS || DEFAULT_ENDPOINTS),
-    tls !== undefined,
+  const inOrder = process.env.COTERIE_NO_SHUFFLE ? (all: string[]) => all : shuffled;
+  const urls = inOrder(
+    parseEndpoints(endpoints ?? (process.env.COTERIE_ENDPOINTS || DEFAULT_ENDPOINTS), tls !== undefined),
   );
   let isFirstChannel = true;
 
   return {
-    endpoints: process.env.COTERIE_NO_SHUFFLE ? urls : shuffled(urls),
+    endpoints: urls,
+    addresses: createAddresses(urls, resolver, inOrder),
     processName: `${hostname()}:${process.pid}`,
     isInKubernetes: Boolean(process.env.KUBERNETES_SERVICE_HOST),
     token: typeof token === "function" ? token : () => token,
@@ -53,11 +56,19 @@ export function createPlatform({
 
     connect: (endpoint, headers, signal) =>
       new Promise((resolve, reject) => {
-        const url = `${endpoint.replace("http", "ws")}/v1/channel`;
+        const route = routeTo(endpoint);
+        const url = `${route.url.replace("http", "ws")}/v1/channel`;
         // Reuse the connection that has compared the clusters. After a failure, idle connections may be dead too.
         const agent = isFirstChannel ? agents[endpoint.startsWith("https:") ? "https" : "http"] : undefined;
         isFirstChannel = false;
-        const options = { ...tls, agent, headers, lookup, perMessageDeflate: false };
+        const options = {
+          ...tls,
+          agent,
+          headers: { ...headers, ...route.headers },
+          servername: route.servername,
+          lookup,
+          perMessageDeflate: false,
+        };
         const socket = locally(() => new WebSocket(url, "coterie.v1.json", options));
         // A closing handshake could keep the process alive for a long time.
         onAbort(signal, () => socket.terminate());
@@ -76,7 +87,9 @@ export function createPlatform({
       new Promise((resolve, reject) => {
         const [module, agent] = endpoint.startsWith("https:") ? [https, agents.https] : [http, agents.http];
         if (body) options.headers = { ...options.headers, "content-length": String(Buffer.byteLength(body)) };
-        const request = module.request(endpoint, { ...options, agent, signal }, (response) => {
+        const { url, headers, servername } = routeTo(endpoint);
+        options.headers = { ...options.headers, ...headers };
+        const request = module.request(url, { ...options, servername, agent, signal }, (response) => {
           const header = (name: string) => headerOf(response, name);
           resolve({ status: response.statusCode ?? 0, header, text: response.setEncoding("utf8") });
         });

@@ -2,6 +2,7 @@
 export interface ConnectionOptions {
   /**
    * The nodes, as `host:port` or as URLs. They are tried in a random order, unless `COTERIE_NO_SHUFFLE` is set.
+   * In Node.js, each address of a name is an endpoint.
    * Default: `COTERIE_ENDPOINTS`, or the ports 7101 to 7103 of this machine; in a browser, the origin of the page.
    */
   endpoints?: string | readonly string[];
@@ -42,9 +43,22 @@ export interface HttpResponse {
   text: AsyncIterable<string>;
 }
 
+/** The addresses of the names among the endpoints. */
+export interface Addresses {
+  /** Start the first lookups, and wait for them briefly. */
+  prefetch(): Promise<void>;
+  /** Return the endpoints by the last lookups, with one for each address. */
+  endpoints(): string[];
+  /** Look up the name of an address that has failed, because its nodes may have moved. */
+  refresh(endpoint: string): void;
+}
+
 /** The parts of the client that differ between Node.js and browsers. */
 export interface Platform {
+  /** The base URLs that the client was given. */
   endpoints: string[];
+  /** Missing in browsers, which resolve names themselves. */
+  addresses?: Addresses;
   /** The default name of sessions. */
   processName?: string;
   isInKubernetes?: boolean;

@@ -19,7 +19,7 @@ export interface LinkOptions {
   platform: Platform;
   cluster: KnownCluster;
   authorization: string | undefined;
-  /** The client reconnects to its only endpoint. */
+  /** The client reconnects, and was given only one URL. */
   mayUseBalancer: boolean;
   onPush(push: Push): void;
   /** The channel is broken. */
@@ -52,6 +52,7 @@ export class Link {
   readonly #http: Http;
   readonly #transport: Promise<Transport>;
   #hasChannel = false;
+  #hasWorked = false;
   #index = 0;
   #advancedAt = -Infinity;
   #load = 0;
@@ -81,6 +82,11 @@ export class Link {
     return this.#hasChannel && !mayCloseChannel(body);
   }
 
+  /** True once a request has had a successful response. */
+  get hasWorked(): boolean {
+    return this.#hasWorked;
+  }
+
   /** When a response on its channel has last had a new log position. */
   get advancedAt(): number {
     return this.#advancedAt;
@@ -101,6 +107,7 @@ export class Link {
       const transport = await abortable(this.#transport, scope);
       scope.throwIfAborted();
       const reply = await (mayCloseChannel(attempt.body) ? this.#http : transport).send(attempt, scope);
+      this.#hasWorked ||= reply.status < 300;
       if (this.#hasChannel && reply.index && reply.index > this.#index) {
         this.#index = reply.index;
         this.#advancedAt = now();

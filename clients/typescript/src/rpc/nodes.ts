@@ -2,6 +2,7 @@ import type { Platform } from "../platform/types.js";
 import { onAbort, type Scope } from "../signals.js";
 import { now } from "../time.js";
 import { KnownCluster } from "./cluster.js";
+import { Endpoints } from "./endpoints.js";
 import { Link } from "./link.js";
 import type { Push } from "./transport.js";
 
@@ -19,6 +20,7 @@ export class Nodes {
   /** By the id of their session. */
   readonly subscribers = new Map<string, Subscriber>();
   readonly #platform: Platform;
+  readonly #endpoints: Endpoints;
   readonly #closed: Scope;
   readonly #cluster = new KnownCluster();
   readonly #links = new Set<Link>();
@@ -26,28 +28,33 @@ export class Nodes {
   #current?: Link;
   /** To the same node, for the attempts that do not fit. */
   #spare?: Link;
-  #index = 0;
+  #endpoint: string;
   #busyMovesRegainedAt = -Infinity;
 
   constructor(platform: Platform, closed: Scope) {
     this.#platform = platform;
+    this.#endpoints = new Endpoints(platform);
+    this.#endpoint = platform.endpoints[0]!;
     this.#closed = closed;
     onAbort(closed, () => this.#links.forEach((link) => link.close(closed.reason)));
   }
 
   get count(): number {
-    return this.#platform.endpoints.length;
+    return this.#endpoints.count;
   }
 
   /** Before the first attempt, check that all endpoints belong to one cluster, and choose one that responds. */
   ready(): Promise<void> {
-    return (this.#compared ??= this.#cluster.compare(this.#platform, this.#closed.signal).then(
-      (index) => void (this.#index = index),
-      (error: unknown) => {
-        this.#compared = undefined;
-        throw error;
-      },
-    ));
+    return (this.#compared ??= this.#endpoints
+      .resolve()
+      .then((all) => this.#cluster.compare(this.#platform, all, this.#closed.signal))
+      .then(
+        (endpoint) => void (this.#endpoint = endpoint),
+        (error: unknown) => {
+          this.#compared = undefined;
+          throw error;
+        },
+      ));
   }
 
   /** Return the link on whose channel a call of the window would be sent immediately, if there is one. */
@@ -66,11 +73,11 @@ export class Nodes {
   }
 
   #open(authorization: string | undefined): Link {
-    const link: Link = new Link(this.#platform.endpoints[this.#index]!, {
+    const link: Link = new Link(this.#endpoint, {
       platform: this.#platform,
       cluster: this.#cluster,
       authorization,
-      mayUseBalancer: this.count === 1 && this.#cluster.isKnown,
+      mayUseBalancer: this.#platform.endpoints.length === 1 && this.#cluster.isKnown,
       onPush: (push) => {
         if (push.name === "draining") this.leave(link);
         else this.subscribers.get((push.data as { session?: string } | null)?.session ?? "")?.onPush(push);
@@ -108,7 +115,7 @@ export class Nodes {
     this.#current?.retire();
     this.#spare?.retire();
     this.#current = this.#spare = undefined;
-    this.#index = (this.#index + 1) % this.count;
+    this.#endpoint = this.#endpoints.after(link.endpoint, link.hasWorked);
     for (const subscriber of this.subscribers.values()) subscriber.onMove();
   }
 
