@@ -26,6 +26,7 @@ async def test_the_last_addresses_are_used_until_there_are_new_ones(
     with name_server() as dns:
         dns.responds.set()
         prefetch([dns.name, "127.0.0.1"], 60)
+        assert (resolve(dns.name), dns.lookups) == (["127.0.0.1"], 1)
         dns.responds.clear()
         assert resolve(dns.name) == ["127.0.0.1"]
         dns.addresses = []

@@ -37,6 +37,7 @@ class _Name:
         self.host = host
         self.addresses: list[str] = []
         self.error: str | None = None
+        self.is_prefetched = False
         self.lookup: Future[None] = Future()
         self.lookup.set_result(None)
 
@@ -50,6 +51,11 @@ class _Name:
             threading.Thread(target=self._look_up, args=[lookup], name="DNS", daemon=True).start()
             self.lookup = lookup
         return FRESH_S * is_new if self.addresses else timeout_s
+
+    def refresh_for_connection(self, timeout_s: float | None) -> float | None:
+        """Like `refresh`, but the first connection after `prefetch` does not wait for a second lookup."""
+        is_fresh, self.is_prefetched = self.is_prefetched and bool(self.addresses), False
+        return 0.0 if is_fresh else self.refresh(timeout_s)
 
     def result(self) -> list[str]:
         """Return the last addresses, or raise NotResolved."""
@@ -88,7 +94,7 @@ def resolve(host: str, timeout_s: float | None = None) -> list[str]:
     """
     if (name := _name_of(host)) is None:
         return [host]
-    timeout_s = name.refresh(timeout_s)
+    timeout_s = name.refresh_for_connection(timeout_s)
     wait([name.lookup], timeout_s)
     return name.result()
 
@@ -99,7 +105,7 @@ async def resolve_async(host: str, timeout_s: float | None = None) -> list[str]:
 
     if (name := _name_of(host)) is None:
         return [host]
-    timeout_s = name.refresh(timeout_s)
+    timeout_s = name.refresh_for_connection(timeout_s)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
             await asyncio.wrap_future(name.lookup)
@@ -108,10 +114,25 @@ async def resolve_async(host: str, timeout_s: float | None = None) -> list[str]:
 
 def prefetch(hosts: Iterable[str], timeout_s: float = 0.0) -> None:
     """Look up the hosts without a known address at the same time, and wait for at most `timeout_s`."""
+    wait(_start_prefetch(hosts), timeout_s)
+
+
+async def prefetch_async(hosts: Iterable[str], timeout_s: float) -> None:
+    """Like `prefetch`, but do not block the event loop."""
+    import asyncio  # noqa: PLC0415 - the blocking client starts faster without it
+
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            for lookup in _start_prefetch(hosts):
+                await asyncio.wrap_future(lookup)
+
+
+def _start_prefetch(hosts: Iterable[str]) -> list[Future[None]]:
     names = [name for name in map(_name_of, hosts) if name is not None and not name.addresses]
     for name in names:
+        name.is_prefetched = True
         name.refresh(None)
-    wait([name.lookup for name in names], timeout_s)
+    return [name.lookup for name in names]
 
 
 def refresh(hosts: Iterable[str]) -> bool:
@@ -120,6 +141,17 @@ def refresh(hosts: Iterable[str]) -> bool:
     for name in names:
         name.refresh(None)
     return bool(names)
+
+
+def last_addresses(host: str | None) -> list[str]:
+    """Return the known addresses of a name, without a lookup."""
+    name = _names.get(host or "")
+    return [] if name is None else name.addresses
+
+
+def is_name(host: str) -> bool:
+    """Return False for an IP address."""
+    return _name_of(host) is not None
 
 
 def last_error(host: str) -> str | None:

@@ -28,7 +28,6 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.rendering import dump, format_of, styled
 from coterie.client.rpc import operations
-from coterie.client.rpc.environment import proxy_for
 from coterie.client.rpc.responses import ClusterView
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
 from coterie.config import settings
@@ -133,6 +132,7 @@ async def examine(
     from coterie.cli.admin.peer_probe import probe
     from coterie.cli.admin.status import (
         failures_of_members,
+        request_addresses,
         request_states,
         request_warnings,
         wait_for_dns,
@@ -144,7 +144,10 @@ async def examine(
         endpoints or own or parse_endpoints(DEFAULT_ENDPOINTS, is_secure=tls_context() is not None)
     )
     wait_for_dns((*first, *own))
-    states, failures = request_states((*first, *own), timeout_ms)
+    # The URL of this node stays one endpoint, because the checks below find its state by that URL.
+    states, failures = request_addresses([url for url in first if url not in own], timeout_ms)
+    own_states, own_failures = request_states(own, timeout_ms)
+    states, failures = states | own_states, failures | own_failures
     if not endpoints and not own:
         failures = failures_of_members(states, failures)
     if not endpoints:
@@ -221,6 +224,7 @@ async def _clocks(urls: dict[str, str], timeout_ms: int) -> list[Finding]:
     import aiohttp
 
     from coterie.cli.admin import checks
+    from coterie.client.rpc.http_pool import route
     from coterie.host.clock import wall_ms
 
     ahead_ms: dict[str, int] = {}
@@ -229,9 +233,7 @@ async def _clocks(urls: dict[str, str], timeout_ms: int) -> list[Finding]:
     async with aiohttp.ClientSession(timeout=timeout, connector=connector) as http:
         for node, url in urls.items():
             try:
-                async with http.get(
-                    url + operations.get_liveness.path, proxy=proxy_for(url)
-                ) as response:
+                async with http.get(**route(url, operations.get_liveness.path, {})) as response:
                     date = parsedate_to_datetime(response.headers["Date"])
             except (aiohttp.ClientError, TimeoutError, OSError, KeyError, ValueError):
                 continue

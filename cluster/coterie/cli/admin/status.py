@@ -30,9 +30,11 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.rendering import FORMATS, table
 from coterie.client.rpc import operations
+from coterie.client.rpc.addresses import families_differ, url_of
 from coterie.client.rpc.environment import hosts_of
 from coterie.client.rpc.known_cluster import conflict_of
 from coterie.client.rpc.requests import Response
+from coterie.client.rpc.resolved_endpoints import each_address
 from coterie.client.rpc.responses import ClusterView, NodeView
 from coterie.client.rpc.retry import UNREACHABLE_HINT, Policy
 from coterie.errors import CoterieError, Refused, WrongCluster
@@ -92,7 +94,7 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
     source = click.get_current_context().get_parameter_source("endpoints")
     end_s = time.monotonic() + wait_ms / 1000
     while True:
-        states, failures = request_states(endpoints, timeout_ms)
+        states, failures = request_addresses(endpoints, timeout_ms)
         if source is click.core.ParameterSource.DEFAULT:
             failures = failures_of_members(states, failures)
         best = best_of(list(states.values()))
@@ -285,17 +287,48 @@ def role_of(node: NodeView) -> str | None:
     return node.member if is_other or node.member == "lost" else node.state
 
 
-def wait_for_dns(endpoints: Iterable[str]) -> None:
+def wait_for_dns(endpoints: Iterable[str], timeout_s: float = DNS_S_MAX) -> None:
     """Resolve the names of the endpoints before the time limit of a node begins."""
     from coterie.net import resolver
 
-    resolver.prefetch(hosts_of(endpoints), DNS_S_MAX)
+    resolver.prefetch(hosts_of(endpoints), timeout_s)
 
 
 def request_each(
+    endpoints: Sequence[str], timeout_ms: int
+) -> dict[str, ClusterView | CoterieError]:
+    """Request a view from each address of the endpoints; return views or errors by endpoint.
+
+    If no address of a name has responded, its URL has the first error.
+    """
+    wait_for_dns(endpoints)
+    results = _request_views(each_address(endpoints), timeout_ms)
+    responding = {url_of(at) for at, result in results.items() if isinstance(result, ClusterView)}
+    merged: dict[str, ClusterView | CoterieError] = {}
+    for at, result in results.items():
+        merged.setdefault(at if url_of(at) in responding else url_of(at), result)
+    return merged
+
+
+def request_addresses(
+    endpoints: Sequence[str], timeout_ms: int
+) -> tuple[dict[str, ClusterView], dict[str, str]]:
+    """Like `request_states`, but ask each address of a name.
+
+    If a name responds only with IPv4 or only with IPv6, as `localhost` often does, its other addresses are no failures.
+    """
+    states, failures = request_states(each_address(endpoints), timeout_ms)
+    for failed in [*failures]:
+        responding = [at for at in states if url_of(at) == url_of(failed)]
+        if responding and all(families_differ(at, failed) for at in responding):
+            del failures[failed]
+    return states, failures
+
+
+def _request_views(
     endpoints: Iterable[str], timeout_ms: int
 ) -> dict[str, ClusterView | CoterieError]:
-    """Request the view of every endpoint at the same time; return views or errors by URL."""
+    """Request one view from every endpoint, at the same time."""
     # A retry would hide a problem.
     policy = Policy(attempt_ms=timeout_ms, connect_ms=timeout_ms, attempts_max=1)
     clients = {url: blocking_client([url], timeout_ms, policy) for url in endpoints}
@@ -318,9 +351,9 @@ def request_each(
 def request_states(
     endpoints: Iterable[str], timeout_ms: int
 ) -> tuple[dict[str, ClusterView], dict[str, str]]:
-    """Like `request_each`, but return the views apart from descriptions of the errors."""
+    """Request one view from every endpoint; return the views, and descriptions of the errors."""
     states, failures = {}, {}
-    for url, result in request_each(endpoints, timeout_ms).items():
+    for url, result in _request_views(endpoints, timeout_ms).items():
         if isinstance(result, ClusterView):
             states[url] = result
             continue
@@ -348,7 +381,9 @@ def failures_of_members(
 
 def check_one_cluster(endpoints: Sequence[str]) -> None:
     """Raise WrongCluster if the endpoints belong to several clusters. Clients check this only for writes."""
-    if len(endpoints) > 1 and (conflict := several_clusters(request_states(endpoints, 1_000)[0])):
+    wait_for_dns(endpoints, 1.0)
+    nodes = each_address(endpoints)
+    if len(nodes) > 1 and (conflict := several_clusters(request_states(nodes, 1_000)[0])):
         raise WrongCluster(f"{conflict}; use the endpoints of one cluster")
 
 

@@ -22,17 +22,19 @@ import msgspec
 
 from coterie.api.schema.durations import roughly
 from coterie.client.rpc import operations
+from coterie.client.rpc.addresses import address_of, url_of
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.environment import check_allowed, hosts_of, proxy_for, shuffled
+from coterie.client.rpc.comparison import Comparison
+from coterie.client.rpc.environment import check_allowed, hosts_of, proxy_for
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
+from coterie.client.rpc.resolved_endpoints import ResolvedEndpoints
 from coterie.client.rpc.retry import (
     RESPONSE_BYTES_MAX,
     AttemptFailed,
     Call,
     Done,
-    Endpoints,
     Failed,
     Policy,
     RawResponse,
@@ -50,7 +52,7 @@ class BlockingClient:
     """A client of one cluster, for one thread.
 
     Args:
-        endpoints: base URLs.
+        endpoints: base URLs, or single addresses of them (`addresses.py`).
         timeout_ms: time limit of a call, without its own wait.
         tls: settings for HTTPS; by default, the certificate authorities of the system are trusted.
         policy: retry policy.
@@ -64,8 +66,7 @@ class BlockingClient:
         tls: ssl.SSLContext | None = None,
         policy: Policy | None = None,
     ):
-        self._endpoints = Endpoints(endpoints)
-        self._endpoints.reorder(shuffled(self._endpoints))
+        self._endpoints = ResolvedEndpoints(endpoints)
         self._timeout_ms = timeout_ms
         self._policy = Policy() if policy is None else policy
         self._tls = tls
@@ -103,6 +104,8 @@ class BlockingClient:
         """Send a request to the known cluster, as `Connection.call` does."""
         msgspec.json.encode(request.body)  # In the thread of an attempt, an error would be retried.
         check_allowed(self._endpoints)
+        if self._endpoints.unresolved:
+            timeout_ms -= self._resolve_names(timeout_ms // 2)
         cluster = self._endpoints.cluster
         replacements = cluster.replacements
         if cluster.needs_comparison and not request.is_read:
@@ -118,6 +121,14 @@ class BlockingClient:
         finally:
             process_slots().free(request)
 
+    def _resolve_names(self, limit_ms: int) -> int:
+        """Wait for the first addresses of the endpoints, and return how long that took in ms."""
+        endpoints, began_ms = self._endpoints, now_ms()
+        lookup_s = endpoints.lookup_s(min(limit_ms, self._policy.connect_ms))
+        resolver.prefetch(endpoints.unresolved, lookup_s)
+        endpoints.begin()
+        return min(limit_ms, now_ms() - began_ms)
+
     def _compare_endpoints(self) -> None:
         probes = self._endpoints.probes(now_ms())
         ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
@@ -125,12 +136,12 @@ class BlockingClient:
             threading.Thread(
                 target=self._attempt, args=(probe, ended, threading.Lock()), daemon=True
             ).start()
-        results: dict[str, object] = {probe.endpoint: None for probe in probes}
+        comparison = Comparison(probes)
         with contextlib.suppress(Empty):
-            for probe in probes:
-                sent, result = ended.get(timeout=_left_s(probe.sent_ms + probe.timeout_ms))
-                results[sent.endpoint] = result
-        self._endpoints.compare(results)
+            for _ in probes:
+                sent, result = ended.get(timeout=comparison.left_ms(now_ms()) / 1_000)
+                comparison.ended(sent, result, now_ms())
+        self._endpoints.compare(comparison.results)
 
     def _send(self, request: Request, timeout_ms: int, replacements: int) -> Response:
         if (
@@ -203,7 +214,7 @@ def exchange(
         AttemptFailed: the response is missing or incomplete.
     """
     until_ms = now_ms() + step.timeout_ms
-    url = urlsplit(step.endpoint)
+    url = urlsplit(url_of(step.endpoint))
     connection = http.client.HTTPConnection(url.netloc)
     try:
         connected = connect(step.endpoint, tls, step.connect_ms, _left_s(until_ms))
@@ -239,16 +250,16 @@ def exchange(
 def connect(
     endpoint: str, tls: ssl.SSLContext | None, connect_ms: int, timeout_s: float
 ) -> socket.socket:
-    """Return a connection to a base URL, whose operations have the time limit `timeout_s`.
+    """Return a connection to an endpoint, whose operations have the time limit `timeout_s`.
 
     Raises:
         AttemptFailed: there is none.
     """
-    url = urlsplit(endpoint)
+    url = urlsplit(url_of(endpoint))
     host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
     try:
         if (proxy := proxy_for(endpoint)) is None:
-            made = _connect_to_host(host, port, connect_ms / 1_000)
+            made = _connect_to_host(address_of(endpoint) or host, port, connect_ms / 1_000)
         else:
             made = _tunnel(proxy, host, port, connect_ms / 1_000)
     except TimeoutError as error:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import ipaddress
 import os
 import random
 from collections.abc import Callable, Iterable
@@ -9,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
+from coterie.client.rpc.addresses import url_of
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
 from coterie.errors import Refused
 
@@ -30,7 +33,7 @@ def check_allowed(urls: Iterable[str]) -> None:
     """Raise `Refused` if a test must not use one of these base URLs. Workers would retry other errors."""
     if allowed_endpoints is None:
         return
-    for url in urls:
+    for url in map(url_of, urls):
         if url not in allowed_endpoints:
             raise Refused(
                 f"{url} is not a test cluster, and a test is running; replace this client and the objects that it "
@@ -77,8 +80,8 @@ def shuffled(urls: Iterable[str]) -> list[str]:
 
 
 def hosts_of(urls: Iterable[str]) -> list[str]:
-    """Return the hosts that a client connects to for these base URLs. Workers would retry other errors."""
-    return [urlsplit(proxy_for(url) or url).hostname or "" for url in urls]
+    """Return the hosts that a client connects to for these endpoints."""
+    return [urlsplit(proxy_for(url) or url_of(url)).hostname or "" for url in urls]
 
 
 def proxy_for(url: str) -> str | None:
@@ -93,6 +96,22 @@ def proxy_for(url: str) -> str | None:
         return None
     from urllib.request import proxy_bypass  # noqa: PLC0415 - takes long to import
 
-    if proxy_bypass(urlsplit(url).netloc):
+    parts = urlsplit(url_of(url))
+    if proxy_bypass(parts.netloc) or _is_in_no_proxy_network(parts.hostname or ""):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
+
+
+def _is_in_no_proxy_network(host: str) -> bool:
+    """Return whether a host is an IP address in a network of NO_PROXY. As in Go, a name is not resolved for this."""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    address = getattr(address, "ipv4_mapped", None) or address
+    for entry in os.environ.get("no_proxy", os.environ.get("NO_PROXY", "")).split(","):
+        # Other entries are names, which `proxy_bypass` has checked.
+        with contextlib.suppress(ValueError):
+            if address in ipaddress.ip_network(entry.strip(), strict=False):
+                return True
+    return False

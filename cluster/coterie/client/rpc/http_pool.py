@@ -12,10 +12,12 @@ from contextlib import nullcontext
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 
 import aiohttp
 from yarl import URL
 
+from coterie.client.rpc.addresses import address_of, url_of
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.environment import proxy_for
 from coterie.client.rpc.retry import RESPONSE_BYTES_MAX, AttemptFailed, RawResponse
@@ -50,6 +52,24 @@ def new_pool(tls: ssl.SSLContext | None) -> aiohttp.ClientSession:
     return pool
 
 
+def route(endpoint: str, path: str, headers: dict[str, str]) -> dict[str, Any]:
+    """Return the arguments with which aiohttp sends a request to an endpoint."""
+    url, ip, proxy, name = url_of(endpoint), address_of(endpoint), proxy_for(endpoint), None
+    if ip is not None and proxy is None:
+        # The pool chooses a connection by the host in the URL, so that host has to be the address.
+        parts = urlsplit(url)
+        headers, name = headers | {"Host": parts.netloc}, parts.hostname
+        url = str(URL.build(scheme=parts.scheme, host=ip, port=parts.port))
+    return {
+        # Encoded already: aiohttp would decode quoted slashes and dots in names.
+        "url": URL(url + path, encoded=True),
+        "headers": headers,
+        "server_hostname": name,
+        "proxy": proxy,
+        "allow_redirects": False,
+    }
+
+
 async def send(
     pool: aiohttp.ClientSession, running: RunningAttempt, token: str | Path | None, left_s: float
 ) -> RawResponse | AttemptFailed:
@@ -59,14 +79,10 @@ async def send(
     try:
         async with pool.request(
             sent.request.method,
-            # Encoded already: aiohttp would decode quoted slashes and dots in names.
-            URL(sent.endpoint + sent.request.path, encoded=True),
-            headers=authorization(token) | sent.headers,
+            **route(sent.endpoint, sent.request.path, authorization(token) | sent.headers),
             # aiohttp warns of more than a megabyte in one piece.
             data=io.BytesIO(sent.body) if sent.body and len(sent.body) > 2**20 else sent.body,
             timeout=aiohttp.ClientTimeout(total=left_s, sock_connect=sent.connect_ms / 1_000),
-            allow_redirects=False,
-            proxy=proxy_for(sent.endpoint),
         ) as response:
             return response.status, response.headers, await read_body(response)
     except (aiohttp.ClientError, OSError) as error:

@@ -26,16 +26,17 @@ class KnownCluster:
 
     Attributes:
         id: None until a node has named one.
+        has_several: the client has more than one endpoint.
         replacements: how often the cluster was replaced by another one.
         needs_comparison: call `compare` before the next write.
     """
 
-    __slots__ = ("_conflict", "_has_several", "id", "needs_comparison", "replacements")
+    __slots__ = ("_conflict", "has_several", "id", "needs_comparison", "replacements")
 
     def __init__(self, endpoints: int) -> None:
         self.id: str | None = None
         self.replacements = 0
-        self.needs_comparison = self._has_several = endpoints > 1
+        self.needs_comparison = self.has_several = endpoints > 1
         self._conflict: str | None = None
 
     def accepts(self, id: str | None) -> bool:
@@ -44,7 +45,7 @@ class KnownCluster:
             return True
         if self.id is None:
             # An earlier comparison may have found no node of a cluster.
-            self.id, self.needs_comparison = id, self._has_several
+            self.id, self.needs_comparison = id, self.has_several
             return True
         self.needs_comparison = True
         return False

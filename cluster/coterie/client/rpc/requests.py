@@ -142,7 +142,7 @@ class Response(msgspec.Struct, frozen=True):
     Attributes:
         body: the decoded JSON object; empty for 204.
         index: log position that the response reflects, or None.
-        endpoint: base URL of the node that responded.
+        endpoint: base URL of the node that responded, followed by its address if the name has several.
         first_sent_ms: when the first attempt that may have taken effect was sent. The request did not
             take effect earlier.
         last_sent_ms: when the successful attempt was sent.
