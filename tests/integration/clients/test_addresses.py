@@ -11,6 +11,7 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from dataclasses import replace
@@ -28,7 +29,8 @@ from coterie.testing.served_node import running_node
 from jepsen.workloads.libraries import DRIVERS
 from tests.host.systems import needs_linux
 
-pytestmark = [pytest.mark.long, needs_linux, pytest.mark.parametrize("library", DRIVERS)]
+pytestmark = [pytest.mark.long, needs_linux]
+LIBRARIES = pytest.mark.parametrize("library", DRIVERS)
 
 NAME = "coterie.example"
 ADDRESSES = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
@@ -54,15 +56,19 @@ class Program:
         return await self.driver.reply(id) | {"id": id}
 
 
-@asynccontextmanager
-async def running_program(library: str, folder: Path) -> AsyncIterator[Program]:
+def with_hosts(hosts: Path, *command: str) -> list[str]:
+    """Return a command that has this file as /etc/hosts."""
     if not shutil.which("unshare") or subprocess.call([*UNSHARE, "true"]):
         pytest.skip("needs a mount namespace")
-    (hosts := folder / "hosts").touch()
     # Without RESOLV_MULTI, glibc may read only the first line with a name.
     script = 'mount --bind "$0" /etc/hosts && RESOLV_MULTI=on exec "$@"'
-    command = [*UNSHARE, "sh", "-c", script, str(hosts), *DRIVERS[library]()]
-    driver = await Driver.start(command, print)
+    return [*UNSHARE, "sh", "-c", script, str(hosts), *command]
+
+
+@asynccontextmanager
+async def running_program(library: str, folder: Path) -> AsyncIterator[Program]:
+    (hosts := folder / "hosts").touch()
+    driver = await Driver.start(with_hosts(hosts, *DRIVERS[library]()), print)
     try:
         yield Program(driver, hosts)
     finally:
@@ -95,15 +101,55 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
-async def test_a_lock_outlasts_a_frozen_node(library: str, tmp_path: Path) -> None:
-    """The tests do not shuffle endpoints, so the client begins at the first address."""
-    port = free_port()
+def cluster_at(port: int, folder: Path) -> LocalCluster:
+    """Return three nodes that have the same port, and are not started."""
     members = [
         replace(member, http=Address(ip, port))
         for member, ip in zip(members_on_free_ports(3), ADDRESSES, strict=True)
     ]
-    cluster = LocalCluster(tmp_path / "cluster", members)
+    cluster = LocalCluster(folder / "cluster", members)
     cluster.prepare(log_level="warning")
+    return cluster
+
+
+async def test_commands_ask_each_address(tmp_path: Path) -> None:
+    """Nothing listens at the IPv6 address."""
+    cluster = cluster_at(port := free_port(), tmp_path)
+    (hosts := tmp_path / "hosts").write_text(
+        "".join(f"{ip} {NAME}\n" for ip in ("::1", *ADDRESSES))
+    )
+
+    async def coterie(*words: str) -> tuple[int, str]:
+        command = with_hosts(hosts, sys.executable, "-P", "-m", "coterie", *words)
+        environ = cluster.environ_of("n1") | {"COTERIE_ENDPOINTS": f"{NAME}:{port}"}
+        ended = await asyncio.to_thread(
+            subprocess.run, command, env=environ, capture_output=True, text=True, check=False
+        )
+        return ended.returncode, ended.stdout + ended.stderr
+
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(cluster.kill)
+        await cluster.start()
+        for words in (
+            ("init", "--wait", "90s"),
+            ("status", "--wait", "90s"),
+            ("members",),
+            ("backup", str(tmp_path / "backup")),
+            ("jobs", "put", "mail", "hello"),
+        ):
+            code, output = await coterie(*words)
+            assert code == 0, output
+        cluster.pause("n3")
+        for command in ("status", "doctor"):
+            _, output = await coterie(command)
+            assert f"http://{NAME}:{port} ({ADDRESSES[2]}) does not respond" in output
+            assert "(::1)" not in output
+
+
+@LIBRARIES
+async def test_a_lock_outlasts_a_frozen_node(library: str, tmp_path: Path) -> None:
+    """The tests do not shuffle endpoints, so the client begins at the first address."""
+    cluster = cluster_at(port := free_port(), tmp_path)
     async with AsyncExitStack() as stack:
         program = await stack.enter_async_context(running_program(library, tmp_path))
         stack.push_async_callback(cluster.kill)
@@ -120,6 +166,7 @@ async def test_a_lock_outlasts_a_frozen_node(library: str, tmp_path: Path) -> No
         assert (await program.do("release", of=lock["id"]))["code"] == "ok"
 
 
+@LIBRARIES
 async def test_tls_checks_the_name(library: str, tmp_path: Path) -> None:
     """The first address has a certificate for itself, but not for the name. The second one is switched off."""
     authority, port = trustme.CA(), free_port()
@@ -151,6 +198,7 @@ async def test_tls_checks_the_name(library: str, tmp_path: Path) -> None:
     assert all(f"\r\nhost: {NAME}:{port}\r\n".encode() in head.lower() for head in heads)
 
 
+@LIBRARIES
 async def test_new_addresses_replace_the_old_ones(library: str, tmp_path: Path) -> None:
     """As when all pods of a headless service have moved."""
     port = free_port()
