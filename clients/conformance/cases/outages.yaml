@@ -103,3 +103,17 @@
     - {event: failed, expect: access_token_invalid}
     - {do: observe, group: $name}
     - {event: failed, expect: access_token_invalid}
+
+- name: fixed-token-ends-a-worker-that-looks-for-a-late-response
+  rule: O2
+  cluster: access
+  steps:
+    - {use: new-token, version: old}
+    - {do: connect, token: $access_token, timeout_ms: 3000}
+    - {fault: drop_response, match: /reserve, times: all}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: first}}
+    - {do: work, tube: $name, concurrency: 1}
+    - {no_event: failed, for_ms: 25000}
+    - {cluster: DELETE /v1/tokens/old-$name-id}
+    - {resume: drop_response}
+    - {event: failed, expect: access_token_invalid}

@@ -529,3 +529,24 @@ for (const when of ["at once", "after an await"]) {
     assert.equal(runs.length, 20);
   });
 }
+
+test("a response that arrives while the event loop is blocked does not count as late", async () => {
+  await using client = new Client({ timeoutMs: 60_000 });
+  const name = "blocked-loop";
+  await client.call("listTubes", {});
+  const send = WebSocket.prototype.send;
+  let messages = 0;
+  WebSocket.prototype.send = function (this: WebSocket, ...given: Parameters<typeof send>) {
+    messages++;
+    send.apply(this, given);
+  } as typeof send;
+  try {
+    const put = client.put(name, 1);
+    while (messages === 0) await new Promise(setImmediate);
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5500);
+    await put;
+  } finally {
+    WebSocket.prototype.send = send;
+  }
+  assert.equal(messages, 1);
+});

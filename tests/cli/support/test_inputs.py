@@ -157,6 +157,12 @@ def test_a_token_that_cannot_be_sent_is_refused(shell: Shell, content: bytes, pr
     assert problem in refusal_of(ran) and "hidden" not in ran.err
 
 
+def test_a_write_without_its_token_file_is_not_sent(shell):
+    shell.variables["COTERIE_ACCESS_TOKEN_FILE"] = "missing"
+    ran = shell.run("jobs", "put", "t", "a", "--timeout", "1s")
+    assert "missing: no such file" in ran.err and "may have taken effect" not in ran.err
+
+
 def test_a_variable_must_be_utf_8(offline: Shell) -> None:
     offline.variables["COTERIE_SESSION"] = LATIN
     assert "is not UTF-8 text" in refusal_of(offline.run("locks", "acquire", "a"))

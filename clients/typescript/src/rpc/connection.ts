@@ -45,6 +45,8 @@ export interface SendOptions extends Omit<CallOptions, "signal"> {
   signal?: Signal;
   /** The time for the first attempt, in addition to the `wait` of the operation. */
   attemptMs?: number;
+  /** For `persist`: whether to repeat a request whose fixed token is invalid. By default, a write is repeated. */
+  insists?: boolean;
   /** Called for each attempt that may take effect. */
   onSent?: () => void;
   /** Called when a node has responded that such an attempt has had no effect. */
@@ -310,7 +312,8 @@ export class Connection {
         scope.throwIfAborted();
         if (isDropped(error)) throw error;
         // Other clients wait for a write, so it is repeated even with a fixed token.
-        const insists = isProblem(error, "access_token_invalid") && !operation.call.startsWith("GET ");
+        const insists =
+          isProblem(error, "access_token_invalid") && (options.insists ?? !operation.call.startsWith("GET "));
         if (!isTemporary(error) && !this.awaitsToken(error) && !insists) throw error;
       }
       await sleep(backoffMs(failures, PAUSE_FIRST_MS, PAUSE_MAX_MS), scope);
@@ -370,8 +373,11 @@ export class Connection {
       const leftMs = link.advancedAt + attemptMs - now();
       if (leftMs > 0 && extensions-- > 0 && link.hasChannelFor(attempt.body))
         cancelTimer = after(leftMs, giveUp);
-      else this.nodes.fail(link, new AttemptTimeout(`${link.endpoint} does not respond`));
+      // After a handler has blocked the event loop, timers run before the responses that have arrived are read.
+      else this.platform.afterTurn(fail);
     };
+    let hasEnded = false;
+    const fail = () => hasEnded || this.nodes.fail(link, new AttemptTimeout(`${link.endpoint} does not respond`));
     let cancelTimer = after(attemptMs, giveUp);
     const restartTimer = () => {
       cancelTimer();
@@ -381,6 +387,7 @@ export class Connection {
     try {
       return await link.send({ ...attempt, onSent: restartTimer }, signal);
     } finally {
+      hasEnded = true;
       cancelTimer();
     }
   }

@@ -18,8 +18,8 @@ export interface Wait<Body> {
   until: number;
   signal: Scope;
   /**
-   * Receives the outcome of a poll that was cancelled, or has failed but may have been granted. It must release
-   * the grant.
+   * Receives the outcome of a poll that was cancelled, or has failed but may have been granted. It must use or
+   * release the grant.
    */
   onAbandoned(outcome: Promise<Result<Body>>): void;
 }
@@ -36,16 +36,18 @@ export async function poll<Body>(connection: Connection, wait: Wait<Body>): Prom
 
   /** Return the outcome without waiting again. If the poll has none yet, this decides it for all its copies. */
   const findOutcome = async (signal?: Scope): Promise<Result<Body>> => {
+    // The worker waits for this outcome, so an invalid token must end the search, and then the worker.
+    const options = { idempotencyKey, insists: false };
     for (;;) {
       try {
-        return await connection.persist(wait.operation(undefined), { idempotencyKey, signal });
+        return await connection.persist(wait.operation(undefined), { ...options, signal });
       } catch (error) {
         if (!isProblem(error, "idempotency_key_reused")) throw error;
       }
       // The poll has an outcome, or is still in the queue. In that case, cancelling the repeat removes it.
       using repeat = new Scope(signal).abortAfter(2 * LATE_MS);
       try {
-        return await connection.persist(operation, { idempotencyKey, signal: repeat });
+        return await connection.persist(operation, { ...options, signal: repeat });
       } catch (error) {
         if (error !== repeat.reason || signal?.aborted) throw error;
       }

@@ -20,7 +20,7 @@ import msgspec
 
 from coterie.api.schema.durations import roughly
 from coterie.cli.admin.retention import Retention, name_of
-from coterie.cli.admin.status import is_empty, request_states, several_clusters, wait_for_dns
+from coterie.cli.admin.status import is_empty, request_addresses, several_clusters, wait_for_dns
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
     cluster_options,
@@ -167,12 +167,12 @@ def _back_up(
     started_s = time.monotonic()
     try:
         wait_for_dns(endpoints)
-        states, failures = request_states(endpoints, 1_000)
+        states, failures = request_addresses(endpoints, 1_000)
         # A backup of the wrong cluster could replace the right ones.
         if conflict := several_clusters(states):
             raise _DownloadFailed(conflict)
         if not failures and all(map(is_empty, states.values())):
-            raise _DownloadFailed(f"{endpoints[0]}: {states[endpoints[0]].why_not_ready}")
+            raise _DownloadFailed(f"{endpoints[0]}: {next(iter(states.values())).why_not_ready}")
         if str(file) == "-":
             info, size = _download(endpoints, 0, sys.stdout.buffer)
             sys.stdout.buffer.flush()

@@ -213,6 +213,10 @@ def exchange(
     Raises:
         AttemptFailed: the response is missing or incomplete.
     """
+    try:
+        fields = authorization(token) | step.headers
+    except (OSError, ValueError) as error:
+        raise AttemptFailed("unsent", _reason(error)) from error
     until_ms = now_ms() + step.timeout_ms
     url = urlsplit(url_of(step.endpoint))
     connection = http.client.HTTPConnection(url.netloc)
@@ -222,7 +226,6 @@ def exchange(
         connected.settimeout(_left_s(until_ms))
         if not sending.acquire(blocking=False):
             raise AttemptFailed("unsent", "no connection in time")
-        fields = authorization(token) | step.headers
         headers = {name: value.encode() for name, value in fields.items()}
         connection.request(step.request.method, step.request.path, step.body, headers)
         response = connection.getresponse()
