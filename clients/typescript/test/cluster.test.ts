@@ -530,23 +530,14 @@ for (const when of ["at once", "after an await"]) {
   });
 }
 
-test("a response that arrives while the event loop is blocked does not count as late", async () => {
-  await using client = new Client({ timeoutMs: 60_000 });
-  const name = "blocked-loop";
+test("a response that arrives while the event loop is blocked does not count as late", async (t) => {
+  await using client = new Client(patient);
   await client.call("listTubes", {});
-  const send = WebSocket.prototype.send;
-  let messages = 0;
-  WebSocket.prototype.send = function (this: WebSocket, ...given: Parameters<typeof send>) {
-    messages++;
-    send.apply(this, given);
-  } as typeof send;
-  try {
-    const put = client.put(name, 1);
-    while (messages === 0) await new Promise(setImmediate);
-    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5500);
-    await put;
-  } finally {
-    WebSocket.prototype.send = send;
-  }
-  assert.equal(messages, 1);
+  const { mock: sent } = t.mock.method(WebSocket.prototype, "send");
+  const put = client.put("blocked-loop", 1);
+  while (sent.callCount() === 0) await new Promise(setImmediate);
+  // An attempt has 5 s.
+  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5500);
+  await put;
+  assert.equal(sent.callCount(), 1);
 });

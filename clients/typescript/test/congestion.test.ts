@@ -26,7 +26,7 @@ test("half of the capacity is served again after an overload", async (t) => {
     }
   }
 
-  async function offer(perTick: number, seconds: number): Promise<Promise<boolean>[]> {
+  async function offer(perTick: number, seconds: number): Promise<{ calls: Promise<boolean>[] }> {
     const calls = [];
     for (let tick = 0; tick < 100 * seconds; tick++) {
       calls.push(...Array.from({ length: perTick }, () => succeeds(3)));
@@ -34,12 +34,12 @@ test("half of the capacity is served again after an overload", async (t) => {
       t.mock.timers.tick(10);
       await new Promise(setImmediate);
     }
-    return calls;
+    return { calls };
   }
 
   await offer(6, 3);
   await offer(1, 4);
   const after = await offer(1, 1);
   await offer(1, 2);
-  assert.equal((await Promise.all(after)).filter(Boolean).length, 100);
+  assert.equal((await Promise.all(after.calls)).filter(Boolean).length, 100);
 });

@@ -377,7 +377,8 @@ export class Connection {
       else this.platform.afterTurn(fail);
     };
     let hasEnded = false;
-    const fail = () => hasEnded || this.nodes.fail(link, new AttemptTimeout(`${link.endpoint} does not respond`));
+    const fail = () =>
+      hasEnded || this.nodes.fail(link, new AttemptTimeout(`${link.endpoint} does not respond`));
     let cancelTimer = after(attemptMs, giveUp);
     const restartTimer = () => {
       cancelTimer();
