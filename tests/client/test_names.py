@@ -42,7 +42,7 @@ def test_the_sdk_needs_only_aiohttp_and_msgspec() -> None:
     loaded = loaded_by("from coterie import AsyncClient, Client, LockLost, fencing")
     assert not loaded & set(NOT_OURS)
     packages = {name.split(".")[1] for name in loaded if name.startswith("coterie.")}
-    assert packages == {"api", "client", "errors", "fencing", "net", "types", "version"}
+    assert packages == {"api", "client", "errors", "fencing", "net", "text", "types", "version"}
 
 
 @pytest.mark.parametrize("name", coterie.__all__)
