@@ -30,6 +30,7 @@ LONG_IN_TYPESCRIPT = {
     "a delay that is not confirmed is an error",
     "a new client connects once to each endpoint, and keeps one connection",
     "a refused connection is definite over HTTP too",
+    "callers that give up before an attempt times out still leave a silent node",
     "without a cluster, the error names all endpoints and what to do",
 }
 

@@ -59,6 +59,9 @@ export class Lease {
   #deadline = 0;
   #responseMs = 0;
   #lastError: unknown;
+  #checkedAt = now();
+  /** It has expired while its timer could not run. */
+  wasBlocked = false;
 
   constructor(connection: Connection, options: LeaseOptions) {
     this.#connection = connection;
@@ -96,6 +99,7 @@ export class Lease {
   /** End the lease or renew it, if the time for that has come. */
   #check(): void {
     if (!this.isHeld()) return;
+    this.#checkedAt = now();
     if (!this.#isRenewing && (this.#isRenewalDue || now() >= this.#renewAt)) {
       const renewal = this.#renew().finally(() => renewals.delete(renewal));
       renewals.add(renewal);
@@ -142,7 +146,10 @@ export class Lease {
   }
 
   #expiry(): LostError {
-    const why = this.#lastError ? messageOf(this.#lastError) : "no response";
+    this.wasBlocked = now() - this.#checkedAt > CLOCK_CHECK_MS + this.#options.ttlMs / 2;
+    let why = this.#lastError ? messageOf(this.#lastError) : "no response";
+    if (this.wasBlocked)
+      why = "the event loop was blocked, or the process was paused; move blocking work to a worker thread";
     return new LostError(`${this.#options.subject} was not renewed in time: ${why}`, {
       cause: this.#lastError,
     });

@@ -5,6 +5,7 @@
  * clients of a process share its event loop, so they also share this state.
  */
 
+import type { Platform } from "./platform/types.js";
 import { settled } from "./signals.js";
 import { now } from "./time.js";
 
@@ -20,9 +21,21 @@ const nextTimers = () => new Promise((resolve) => realTimeout(resolve, 0));
 /** The renewals in progress. */
 export const renewals = new Set<Promise<unknown>>();
 let turn: { beganAt: number; ended: Promise<void> } | undefined;
+let lastStart: Promise<void> = Promise.resolve();
+
+/** Wait until a handler may start. The previous one may block only in a microtask, so these have to run first. */
+export function ownTurn(platform: Platform): Promise<void> {
+  const own = lastStart.then(waitWhileBlocked);
+  lastStart = own.then(() => new Promise((resolve) => platform.afterMicrotasks(resolve)));
+  return own;
+}
+
+function waitWhileBlocked(): Promise<void> | undefined {
+  return blockedTurn()?.then(waitWhileBlocked);
+}
 
 /** If the event loop was blocked since an earlier handler has started, return what the next one has to wait for. */
-export function blockedTurn(): Promise<void> | undefined {
+function blockedTurn(): Promise<void> | undefined {
   turn ??= { beganAt: now(), ended: endTurn(now()) };
   return now() - turn.beganAt > BLOCKED_MS ? turn.ended : undefined;
 }

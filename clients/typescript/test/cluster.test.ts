@@ -513,13 +513,13 @@ test("the deletes of one moment and the next reserve are one message", async (t)
   assert.match(errors.join(), new RegExp(`^cannot end job ${id} [^,]*not_reserved$`));
 });
 
-for (const when of ["at once", "after an await"]) {
+for (const when of ["at once", "after a microtask", "after a timer"]) {
   test(`each job runs once if twenty handlers block the event loop ${when}`, async () => {
     await using client = new Client(patient);
     const [tube, ttrMs, runs] = [`blocking-${when.length}`, 2500, [] as number[]];
     await Promise.all(Array.from({ length: 20 }, (_, at) => client.put(tube, at, { ttrMs })));
     async function block({ id }: Job): Promise<void> {
-      if (when === "after an await") await setTimeout(1);
+      if (when !== "at once") await (when === "after a timer" ? setTimeout(1) : Promise.resolve());
       runs.push(id);
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ttrMs / 5);
     }
@@ -540,4 +540,17 @@ test("a response that arrives while the event loop is blocked does not count as 
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5500);
   await put;
   assert.equal(sent.callCount(), 1);
+});
+
+test("a job that is lost because the event loop was blocked is reported with that cause", async () => {
+  const reports: string[] = [];
+  await using client = new Client({ ...patient, onError: (error) => reports.push(format(error)) });
+  await client.put("blocked-too-long", 1, { ttrMs: 1000 });
+  function block(job: Job): number {
+    if (job.attempt === 1) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000);
+    return job.token;
+  }
+  await using _ = client.worker("blocked-too-long", block);
+  await until(async () => (await client.call("listJobs", { tube: "blocked-too-long" })).jobs.length === 0);
+  assert.match(reports.join(), /the event loop was blocked/);
 });

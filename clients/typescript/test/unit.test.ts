@@ -196,7 +196,7 @@ test("the error for an option names the right one", async () => {
 
 test("without a cluster, the error names all endpoints and what to do", async () => {
   await using client = new Client({ endpoints: "127.0.0.1:1,127.0.0.1:2", timeoutMs: 100 });
-  await assert.rejects(client.put("a", 1), /1:1, .*1:2 .*coterie dev/);
+  await assert.rejects(client.put("a", 1), /(1:1, .*1:2|1:2, .*1:1) .*coterie dev/);
 });
 
 test("an outage is reported once for all waiters", async (t) => {
@@ -450,6 +450,24 @@ test("a new client connects once to each endpoint, and keeps one connection", as
   await using client = new Client({ endpoints });
   await client.call("getLock", { name: "a" });
   assert.deepEqual({ connections, kept }, { connections: 3, kept: 1 });
+});
+
+test("callers that give up before an attempt times out still leave a silent node", async (t) => {
+  const [endpoints, asked] = [[] as string[], new Set<unknown>()];
+  while (endpoints.length < 2) {
+    const server = createServer((_, response) => response.setHeader("coterie-cluster", "id").end("{}"));
+    new WebSocketServer({ server }).on("connection", (socket) =>
+      socket.on("message", () => asked.add(server)),
+    );
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    t.after(() => server.close());
+    endpoints.push(`http://127.0.0.1:${(server.address() as AddressInfo).port}`);
+  }
+  // An attempt has half of this time.
+  await using client = new Client({ endpoints, timeoutMs: 1000 });
+  for (let calls = 0; calls < 100 && asked.size < 2; calls++)
+    await assert.rejects(client.call("getLock", { name: "a" }, { signal: AbortSignal.timeout(100) }));
+  assert.equal(asked.size, 2);
 });
 
 test("only a changed path is blamed on a proxy", () => {

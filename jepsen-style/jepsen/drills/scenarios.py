@@ -340,23 +340,21 @@ async def overload(drill: Drill) -> None:
 
 
 async def overload_ends(drill: Drill) -> None:
-    """With each SDK, such callers send three times the capacity for 6 s, and then half of it."""
+    """With each SDK, impatient callers send three times the capacity for 6 s, and then half of it."""
     async with drill.cause():
         for sdk in "Go", "TypeScript", "Python":
             half = await loads.capacity(drill.site, sdk) / 2
             phases = half, 10, 6 * half, 6, half, 600
             async with loads.flood(drill.site, "impatient", *phases, sdk=sdk) as seconds:
-                await drill.until(lambda: len(seconds) >= 30, 60)
-            before, after = loads.total(seconds[:10]), loads.total(seconds[25:30])
+                await drill.until(lambda: len(seconds) >= 26, 60)
+            before, after = loads.total(seconds[:10]), loads.total(seconds[21:26])
             failed, share = before.refused + before.unknown, after.done / 5 / half
             drill.require(
                 "contains", not failed, f"{sdk}: {failed} calls failed before the overload"
             )
-            drill.require("recovers", share >= 0.8, f"{sdk}: {share:.0%} succeeded after 10 s")
-            slow = [at for at, one in enumerate(seconds[16:30], 1) if one.done < 0.8 * half]
-            drill.figures.append(
-                f"{sdk} had a capacity of {2 * half:.0f} calls a second, and recovered after {max(slow, default=0)} s."
-            )
+            figure = f"{sdk}: 5 to 10 s after the overload, {share:.0%} of {half:.0f} calls a second succeeded"
+            drill.require("recovers", share >= 0.8, figure)
+            drill.figures.append(f"{figure}.")
 
 
 async def batch_flood(drill: Drill) -> None:

@@ -88,6 +88,11 @@ def test_a_huge_file_is_refused(shell: Shell, line: str) -> None:
     assert "huge is larger than" in refusal_of(shell.run(*line.split()))
 
 
+def test_invalid_json_names_its_line(shell):
+    ran = shell.run("jobs", "put", "t", "--lines", "--json", stdin=b"1\n\n2\n")
+    assert "body 2: invalid JSON" in refusal_of(ran)
+
+
 def test_a_huge_line_is_refused_before_any_job_is_put(shell: Shell) -> None:
     ran = shell.run("jobs", "put", "t", "--lines", stdin=b"a\n" * 200 + bytes(2 << 20))
     assert "line 201 is larger than" in refusal_of(ran)

@@ -144,6 +144,10 @@ async def test_commands_ask_each_address(tmp_path: Path) -> None:
             _, output = await coterie(command)
             assert f"http://{NAME}:{port} ({ADDRESSES[2]}) does not respond" in output
             assert "(::1)" not in output
+        cluster.resume("n3")
+        cluster.pause("n1")
+        code, output = await coterie("backup", str(tmp_path / "second backup"))
+        assert code == 0, output
 
 
 @LIBRARIES

@@ -385,8 +385,13 @@ export class Connection {
       cancelTimer = after(attemptMs + waitMs, giveUp);
       onSent();
     };
+    const beganAt = now();
     try {
       return await link.send({ ...attempt, onSent: restartTimer }, signal);
+    } catch (error) {
+      // If all callers give up before the timer fires, the client must still leave a frozen node.
+      if (signal.aborted && waitMs === 0 && link.onGivenUp(beganAt) > attemptMs) fail();
+      throw error;
     } finally {
       hasEnded = true;
       cancelTimer();

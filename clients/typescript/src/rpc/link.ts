@@ -56,6 +56,9 @@ export class Link {
   #index = 0;
   #advancedAt = -Infinity;
   #load = 0;
+  /** For how long callers have waited in vain since the last response, and when the last one has given up. */
+  #silentMs = 0;
+  #givenUpAt = -Infinity;
   #retired = false;
 
   constructor(
@@ -107,6 +110,7 @@ export class Link {
       const transport = await abortable(this.#transport, scope);
       scope.throwIfAborted();
       const reply = await (mayCloseChannel(attempt.body) ? this.#http : transport).send(attempt, scope);
+      this.#silentMs = 0;
       this.#hasWorked ||= reply.status < 300;
       if (this.#hasChannel && reply.index && reply.index > this.#index) {
         this.#index = reply.index;
@@ -119,6 +123,13 @@ export class Link {
       this.#load -= load;
       if (this.#retired) this.retire();
     }
+  }
+
+  /** Record that a caller has given up an attempt. Return for how long callers have waited since the last response. */
+  onGivenUp(beganAt: number): number {
+    this.#silentMs += now() - Math.max(beganAt, this.#givenUpAt, this.#advancedAt);
+    this.#givenUpAt = now();
+    return this.#silentMs;
   }
 
   /** Close the link when its attempts in progress have ended. */

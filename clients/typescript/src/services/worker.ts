@@ -6,6 +6,7 @@ import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
 import { poll } from "../rpc/waits.js";
 import { abortable, onAbort, Scope, settled, sleep } from "../signals.js";
 import { now } from "../time.js";
+import { ownTurn } from "../turns.js";
 import { attemptError, type Attempts, type Outcome } from "./attempts.js";
 import { masked } from "./credentials.js";
 import { Deletes } from "./deletes.js";
@@ -135,6 +136,7 @@ export async function work<Body>(
       });
       const ended = new Scope();
       onAbort(lease.ended, () => void (ended.aborted || renewAfterLoss(reservation, ended, cancel)));
+      await ownTurn(connection.platform);
       outcome = await attempts.run(loop, hold, handler, job, { cancel });
       ended.abort();
       if (lease.isOverdue()) touchAll(reservation);
@@ -147,7 +149,7 @@ export async function work<Body>(
         const isLast =
           outcome.error instanceof PermanentError || (maxFailures > 0 && failures + 1 >= maxFailures);
         connection.report(`${subject} ${isLast ? "has failed" : "is retrying"}`, outcome.error);
-      }
+      } else if (lease.wasBlocked) connection.report(`${subject} runs again`, lease.ended.reason);
     }
     const ended = finish(subject, reservation, outcome)
       .catch((error: unknown) => connection.report(`cannot end ${subject}; it may run again`, error))

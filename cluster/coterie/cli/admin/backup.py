@@ -33,6 +33,7 @@ from coterie.cli.support.options import (
 from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.strict import StrictGroup, check_options, refuse_option
 from coterie.client.rpc import operations
+from coterie.client.rpc.addresses import url_of
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.retry import AttemptFailed
 from coterie.storage.disk import sync
@@ -173,6 +174,8 @@ def _back_up(
             raise _DownloadFailed(conflict)
         if not failures and all(map(is_empty, states.values())):
             raise _DownloadFailed(f"{endpoints[0]}: {next(iter(states.values())).why_not_ready}")
+        # Each address of a name is an endpoint. A frozen node would delay the backup by a minute, so it comes last.
+        endpoints = (*states, *failures)
         if str(file) == "-":
             info, size = _download(endpoints, 0, sys.stdout.buffer)
             sys.stdout.buffer.flush()
@@ -318,7 +321,7 @@ def _pieces(url: str) -> Iterator[bytes]:
 
     from coterie.client.rpc.blocking import connect
 
-    connection = http.client.HTTPConnection(urlsplit(url).netloc)
+    connection = http.client.HTTPConnection(urlsplit(url_of(url)).netloc)
     try:
         connection.sock = connect(url, tls_context(), CONNECT_MS, CONNECT_MS / 1_000)
         connection.sock.settimeout(SILENCE_S_MAX)

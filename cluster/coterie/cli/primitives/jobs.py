@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -90,8 +91,17 @@ def with_bodies(values: dict[str, Any]) -> dict[str, Any]:
         )
     if values["key"] is not None and len(bodies) > 1:
         raise click.UsageError("--job-key is unique; use it with one body")
-    parsed = map(parse_json, bodies) if is_json else bodies
-    return with_retry(values) | {"body": tuple(parsed)}
+    return with_retry(values) | {"body": tuple(_parsed(bodies) if is_json else bodies)}
+
+
+def _parsed(bodies: list[str]) -> Iterator[object]:
+    for number, body in enumerate(bodies, 1):
+        try:
+            yield parse_json(body)
+        except click.BadParameter as error:
+            if len(bodies) > 1:
+                error.message = f"body {number}: {error.message}"
+            raise
 
 
 def _read_lines() -> list[str]:
