@@ -514,7 +514,9 @@ test("the deletes of one moment and the next reserve are one message", async (t)
 });
 
 for (const when of ["at once", "after a microtask", "after a timer"]) {
-  test(`each job runs once if twenty handlers block the event loop ${when}`, async () => {
+  const skip =
+    when === "after a timer" && process.env.COTERIE_CA && "with TLS, Node.js sends one write in each turn";
+  test(`each job runs once if twenty handlers block the event loop ${when}`, { skip }, async () => {
     await using client = new Client(patient);
     const [tube, ttrMs, runs] = [`blocking-${when.length}`, 2500, [] as number[]];
     await Promise.all(Array.from({ length: 20 }, (_, at) => client.put(tube, at, { ttrMs })));

@@ -133,6 +133,12 @@ async def test_with_a_cluster(package: Path, cluster: Cluster, tmp_path: Path) -
 
 
 @in_module_loop
+async def test_blocking_handlers_without_tls(package, cluster):
+    command = "node --test-name-pattern='after a timer' dist/test/cluster.test.js"
+    await output_of(command, package, COTERIE_ENDPOINTS=cluster.endpoints[0])
+
+
+@in_module_loop
 @pytest.mark.parametrize("name", sorted(file.stem for file in CLIENT.glob("examples/*.ts")))
 async def test_example(package: Path, cluster: Cluster, name: str, tmp_path: Path) -> None:
     """It prints the output that its page shows."""

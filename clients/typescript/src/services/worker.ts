@@ -194,6 +194,7 @@ export async function work<Body>(
   /**
    * Renew all jobs now, without a timer. Handlers that block after an `await` can follow each other in one turn of the
    * event loop, in which no response is read either. So the leases may still be lost, but no other worker gets the jobs.
+   * With TLS, this helps only once, because Node.js then sends one write in each turn.
    */
   function touchAll({ ttr_ms }: Reservation): void {
     if (now() - allTouchedAt < intervalMs(ttr_ms)) return;
