@@ -50,8 +50,9 @@ func Call[R any](ctx context.Context, c *Client, op api.Operation[R]) (*R, error
 // Sessions and grants that result from a request are not renewed or released by the client.
 //
 // At most 128 operations are in progress, fewer if they are large. The others wait in order of arrival,
-// for as long as the cluster serves the earlier ones. Waits, renewals, releases, and requests without
-// [api.Request.Operation] are sent at once.
+// for as long as the cluster serves the earlier ones. In an overload, fewer are in progress, and while
+// callers give up, the newest goes first. Waits, renewals, releases, and requests without [api.Request.Operation]
+// are sent at once.
 //
 // The puts that goroutines start at the same moment share a request for each tube. Each has its own context and error.
 func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error) {

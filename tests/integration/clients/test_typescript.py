@@ -135,7 +135,7 @@ async def test_with_a_cluster(package: Path, cluster: Cluster, tmp_path: Path) -
 @in_module_loop
 async def test_blocking_handlers_without_tls(package, cluster):
     command = "node --test-name-pattern='after a timer' dist/test/cluster.test.js"
-    await output_of(command, package, COTERIE_ENDPOINTS=cluster.endpoints[0])
+    await output_of(command, package, COTERIE_ENDPOINTS=endpoints_of(cluster))
 
 
 @in_module_loop
