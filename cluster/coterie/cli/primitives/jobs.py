@@ -99,9 +99,8 @@ def _parsed(bodies: list[str]) -> Iterator[object]:
         try:
             yield parse_json(body)
         except click.BadParameter as error:
-            if len(bodies) > 1:
-                error.message = f"body {number}: {error.message}"
-            raise
+            which = f"body {number}: " * (len(bodies) > 1)
+            raise click.BadParameter(which + error.message, param_hint="--json") from None
 
 
 def _read_lines() -> list[str]:
