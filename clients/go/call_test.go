@@ -118,6 +118,33 @@ func TestAnUnsentAttemptDoesNotAdoptTheErrorOfAnotherCall(t *testing.T) {
 	}
 }
 
+func TestARushedLastAttemptDoesNotHideARateLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := clientOf(t, nil)
+		node := &stallingNode{}
+		c.transport.endpoints.http.Transport = node
+		_, err := c.do(t.Context(), requestOf(api.DeleteJob{Job: 1}), time.Second)
+		if node.attempts != 2 || !hasCode(err, api.ErrRateLimited) || errors.Is(err, ErrUnavailable) {
+			t.Errorf("got %v after %d attempts", err, node.attempts)
+		}
+	})
+}
+
+// A stallingNode refuses the first write, and does not respond to later ones.
+type stallingNode struct{ attempts int }
+
+func (node *stallingNode) RoundTrip(request *http.Request) (*http.Response, error) {
+	status, body := http.StatusNotFound, ""
+	if request.Method != http.MethodGet {
+		if node.attempts++; node.attempts > 1 {
+			<-request.Context().Done()
+			return nil, request.Context().Err()
+		}
+		status, body = http.StatusTooManyRequests, `{"code": "rate_limited", "retryable": true, "definite": true}`
+	}
+	return fakeNode(func(*http.Request) (int, string) { return status, body }).RoundTrip(request)
+}
+
 func TestALockIsReleasedAtOnceIfItsDelayIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		isReleased := false

@@ -162,9 +162,8 @@ def _forwarded(message: web.BaseRequest | aiohttp.ClientResponse) -> dict[str, s
     }
 
 
-def problem(code: str, *, definite: bool = True) -> web.Response:
-    """Return the problem document of a node."""
+def problem(code: str, *, definite: bool = True, is_final: bool = False) -> web.Response:
+    """Return the problem document of a node. With `is_final`, it is not retryable, whatever its code."""
     made = Problem(code, f"{code}, as the test has decided", definite=definite)
-    return web.json_response(
-        made.document(), status=made.status, content_type="application/problem+json"
-    )
+    document = made.document() | ({"retryable": False} if is_final else {})
+    return web.json_response(document, status=made.status, content_type="application/problem+json")

@@ -25,6 +25,7 @@ from coterie.client.rpc.retry import (
     Send,
     Step,
     error_of,
+    is_refusal,
     parse_endpoints,
     problem_in,
 )
@@ -520,11 +521,11 @@ def test_a_call_ends_with_the_right_error(
             assert isinstance(detail, bytes)
             sure = b'"definite": true' in detail
             unsure = b'"definite": false' in detail
-            is_refusal = 400 <= what < 500 and what != 408 and not unsure
+            is_refused = 400 <= what < 500 and what != 408 and not unsure
             is_strangers = b'"code"' not in detail
-            is_open = is_open or not (is_refusal or sure or what < 300)
+            is_open = is_open or not (is_refused or sure or what < 300)
             end = call.answered(what, {}, detail, now_ms)
-            if is_refusal and not is_strangers:
+            if is_refused and not is_strangers:
                 assert isinstance(end, Failed)
                 assert end.error.definite
                 return
@@ -642,7 +643,33 @@ def test_a_rushed_last_attempt_does_not_hide_a_rate_limit() -> None:
     call.answered(429, {}, problem("rate_limited"), 80)
     call.resumed(90)
     error = error_in(call.failed("late", "no response", 100))
-    assert (error.code, error.definite) == ("rate_limited", False)
+    assert (error.code, error.definite, is_refusal(error)) == ("rate_limited", False, True)
+
+
+@pytest.mark.parametrize("code", ["rate_limited", "overloaded"])
+@pytest.mark.parametrize("left_ms", [2, 10, 200])
+def test_a_rushed_last_connection_does_not_hide_a_refusal(code: str, left_ms: int) -> None:
+    call, _ = begun(urls="a:1", deadline_ms=300)
+    call.answered(429 if code == "rate_limited" else 503, {}, problem(code), 1)
+    assert isinstance(call.resumed(300 - left_ms), Send)
+    error = error_in(call.failed("unsent", "no connection in time", 300))
+    assert (error.code, error.definite) == (code, True)
+
+
+@pytest.mark.parametrize(
+    ("sent_ms", "failed_ms", "why"),
+    [(900, 901, "connection refused"), (700, 995, "no connection in time")],
+)
+def test_a_node_that_stops_after_a_refusal_is_unreachable(
+    sent_ms: int, failed_ms: int, why: str
+) -> None:
+    """The connection is refused at once, or it has had its whole time limit."""
+    call, _ = begun(urls="a:1", deadline_ms=1_000)
+    call.answered(429, {}, problem("rate_limited"), 1)
+    call.resumed(sent_ms)
+    step = call.failed("unsent", why, failed_ms)
+    error = error_in(call.resumed(1_000) if isinstance(step, Pause) else step)
+    assert (error.code, error.detail) == ("unreachable", f"http://a:1: {why}")
 
 
 def test_a_call_is_not_repeated_if_it_would_still_wait_at_its_deadline() -> None:
