@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -100,6 +101,21 @@ def test_a_backup_does_not_take_the_room_of_a_node(
         leave_free(monkeypatch, 300 << 20)
         ran = shell.run("backup", "--keep", str(keep), ".")
         assert (ran.code, ran.err, len(list(tmp_path.iterdir()))) == (0, "", keep)
+
+
+def test_a_download_lists_the_folder_once(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert shell.run("backup", "./old").code == 0
+    data, iterdir, listed = (shell.folder / "old").read_bytes(), Path.iterdir, []
+
+    def counted(folder: Path) -> Iterator[Path]:
+        listed.append(folder.name)
+        return iterdir(folder)
+
+    monkeypatch.setattr(backup, "_pieces", lambda _: [bytes([byte]) for byte in data])
+    monkeypatch.setattr(Path, "iterdir", counted)
+    assert shell.run("backup", "--keep", "2", "./kept").code == 0
+    # The second listing finds the backups to delete.
+    assert listed.count("kept") == 2
 
 
 def test_a_missing_token_file_is_named(shell: Shell) -> None:

@@ -55,13 +55,16 @@ class Retention:
         # Some file systems report the space of a deleted file late, so ask only once.
         self._free = shutil.disk_usage(folder).free
         self._replaced = 0
+        self._checked: BackupInfo | None = None
 
     def check(self, info: BackupInfo, size: int) -> None:
         """Raise OSError if a new backup of `size` bytes would take the room that a node needs."""
-        self._replaced = 0
-        for file in self._all_but(self._keep - 1, info):
-            with contextlib.suppress(FileNotFoundError):
-                self._replaced += file.stat().st_size
+        # This runs for each piece of a download. List the folder again only for another download.
+        if info != self._checked:
+            self._checked, self._replaced = info, 0
+            for file in self._all_but(self._keep - 1, info):
+                with contextlib.suppress(FileNotFoundError):
+                    self._replaced += file.stat().st_size
         # A backup that replaces one of about its size takes no more room, and the old ones would only get older.
         is_replacement = self._replaced and size <= self._replaced * 1.1 + MIB
         if self.is_nearly_full(size) and not is_replacement:
