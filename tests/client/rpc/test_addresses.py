@@ -193,6 +193,6 @@ async def test_status_asks_each_address_and_ignores_an_unreachable_family(dns: N
     dns.addresses = ["::1", "127.0.0.1", "127.0.0.2"]
     async with node_at("127.0.0.1") as port:
         url = f"http://{dns.name}:{port}"
-        status.wait_for_dns([url])
-        states, failures = await asyncio.to_thread(status.request_addresses, [url], 30_000)
+        nodes = status.resolve_endpoints([url])
+        states, failures = await asyncio.to_thread(status.request_states, nodes, 30_000)
     assert ([*states], [*failures]) == ([f"{url} (127.0.0.1)"], [f"{url} (127.0.0.2)"])

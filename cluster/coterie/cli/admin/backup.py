@@ -20,7 +20,7 @@ import msgspec
 
 from coterie.api.schema.durations import roughly
 from coterie.cli.admin.retention import Retention, name_of
-from coterie.cli.admin.status import is_empty, request_addresses, several_clusters, wait_for_dns
+from coterie.cli.admin.status import is_empty, request_states, resolve_endpoints, several_clusters
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
     cluster_options,
@@ -167,8 +167,7 @@ def _back_up(
     """Make one backup, print one line, and return the exit code."""
     started_s = time.monotonic()
     try:
-        wait_for_dns(endpoints)
-        states, failures = request_addresses(endpoints, 1_000)
+        states, failures = request_states(resolve_endpoints(endpoints), 1_000)
         # A backup of the wrong cluster could replace the right ones.
         if conflict := several_clusters(states):
             raise _DownloadFailed(conflict)

@@ -132,10 +132,9 @@ async def examine(
     from coterie.cli.admin.peer_probe import probe
     from coterie.cli.admin.status import (
         failures_of_members,
-        request_addresses,
         request_states,
         request_warnings,
-        wait_for_dns,
+        resolve_endpoints,
     )
     from coterie.host.clock import wall_ms
 
@@ -143,18 +142,16 @@ async def examine(
     first = (
         endpoints or own or parse_endpoints(DEFAULT_ENDPOINTS, is_secure=tls_context() is not None)
     )
-    wait_for_dns((*first, *own))
+    others = [url for url in first if url not in own]
     # The URL of this node stays one endpoint, because the checks below find its state by that URL.
-    states, failures = request_addresses([url for url in first if url not in own], timeout_ms)
-    own_states, own_failures = request_states(own, timeout_ms)
-    states, failures = states | own_states, failures | own_failures
+    states, failures = request_states(resolve_endpoints([*others, *own], unsplit=own), timeout_ms)
     if not endpoints and not own:
         failures = failures_of_members(states, failures)
     if not endpoints:
         # Other nodes may have a different view.
         urls = [url for url in _node_urls(states.values()) if url not in states | failures]
-        wait_for_dns(urls)
-        more_states, more_failures = request_states(urls, timeout_ms)
+        nodes = resolve_endpoints(urls, unsplit=urls)
+        more_states, more_failures = request_states(nodes, timeout_ms)
         states |= more_states
         failures |= more_failures
     findings: list[Finding] = []

@@ -14,7 +14,7 @@ from typing import IO, TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from coterie.cli.admin.status import request_each, several_clusters
+from coterie.cli.admin.status import request_views, resolve_endpoints, several_clusters
 from coterie.cli.support import exits
 from coterie.cli.support.options import (
     Duration,
@@ -283,9 +283,9 @@ class _Nodes:
 
     def _states(self) -> Mapping[str, ClusterView]:
         """Return the states of the endpoints that respond; raise if none does."""
-        results = request_each(self._endpoints, 2_000)
+        results = request_views(resolve_endpoints(self._endpoints), 2_000)
         states = {url: one for url, one in results.items() if isinstance(one, ClusterView)}
-        if not states and isinstance(error := results[self._endpoints[0]], CoterieError):
+        if not states and isinstance(error := next(iter(results.values())), CoterieError):
             raise error
         return states
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -90,11 +90,11 @@ class Problem(NamedTuple):
 )
 def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: str) -> None:
     """Show the state of the cluster: its leader, the progress of each node, and problems."""
-    wait_for_dns(endpoints)
+    nodes = resolve_endpoints(endpoints)
     source = click.get_current_context().get_parameter_source("endpoints")
     end_s = time.monotonic() + wait_ms / 1000
     while True:
-        states, failures = request_addresses(endpoints, timeout_ms)
+        states, failures = request_states(nodes, timeout_ms)
         if source is click.core.ParameterSource.DEFAULT:
             failures = failures_of_members(states, failures)
         best = best_of(list(states.values()))
@@ -112,6 +112,7 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
         if verdict in {HEALTHY, UNKNOWN} or time.monotonic() >= end_s:
             break
         time.sleep(POLL_S)
+        nodes = each_address(endpoints)
     health = {"health": VERDICTS[verdict], "reasons": reasons, "failures": failures}
     view = health | ({} if best is None else msgspec.to_builtins(best))
     warnings, unchecked = request_warnings(states, failures, timeout_ms)
@@ -287,48 +288,26 @@ def role_of(node: NodeView) -> str | None:
     return node.member if is_other or node.member == "lost" else node.state
 
 
-def wait_for_dns(endpoints: Iterable[str], timeout_s: float = DNS_S_MAX) -> None:
-    """Resolve the names of the endpoints before the time limit of a node begins."""
+def resolve_endpoints(
+    endpoints: Sequence[str], timeout_s: float = DNS_S_MAX, *, unsplit: Container[str] = ()
+) -> list[str]:
+    """Wait for DNS, and return an endpoint for each address of a name.
+
+    Call it before the requests, so that a slow lookup does not use up the time limit of a node.
+
+    Args:
+        unsplit: URLs that stay one endpoint, even if their name has several addresses.
+    """
     from coterie.net import resolver
 
     resolver.prefetch(hosts_of(endpoints), timeout_s)
+    return [at for url in endpoints for at in ([url] if url in unsplit else each_address([url]))]
 
 
-def request_each(
-    endpoints: Sequence[str], timeout_ms: int
-) -> dict[str, ClusterView | CoterieError]:
-    """Request a view from each address of the endpoints; return views or errors by endpoint.
-
-    If no address of a name has responded, its URL has the first error.
-    """
-    wait_for_dns(endpoints)
-    results = _request_views(each_address(endpoints), timeout_ms)
-    responding = {url_of(at) for at, result in results.items() if isinstance(result, ClusterView)}
-    merged: dict[str, ClusterView | CoterieError] = {}
-    for at, result in results.items():
-        merged.setdefault(at if url_of(at) in responding else url_of(at), result)
-    return merged
-
-
-def request_addresses(
-    endpoints: Sequence[str], timeout_ms: int
-) -> tuple[dict[str, ClusterView], dict[str, str]]:
-    """Like `request_states`, but ask each address of a name.
-
-    If a name responds only with IPv4 or only with IPv6, as `localhost` often does, its other addresses are no failures.
-    """
-    states, failures = request_states(each_address(endpoints), timeout_ms)
-    for failed in [*failures]:
-        responding = [at for at in states if url_of(at) == url_of(failed)]
-        if responding and all(families_differ(at, failed) for at in responding):
-            del failures[failed]
-    return states, failures
-
-
-def _request_views(
+def request_views(
     endpoints: Iterable[str], timeout_ms: int
 ) -> dict[str, ClusterView | CoterieError]:
-    """Request one view from every endpoint, at the same time."""
+    """Request one view from every endpoint, at the same time; return views or errors by endpoint."""
     # A retry would hide a problem.
     policy = Policy(attempt_ms=timeout_ms, connect_ms=timeout_ms, attempts_max=1)
     clients = {url: blocking_client([url], timeout_ms, policy) for url in endpoints}
@@ -351,9 +330,13 @@ def _request_views(
 def request_states(
     endpoints: Iterable[str], timeout_ms: int
 ) -> tuple[dict[str, ClusterView], dict[str, str]]:
-    """Request one view from every endpoint; return the views, and descriptions of the errors."""
+    """Request one view from every endpoint; return the views, and descriptions of the errors.
+
+    If a name responds only with IPv4 or only with IPv6, as `localhost` often does, the errors of its addresses
+    with the other IP version are left out.
+    """
     states, failures = {}, {}
-    for url, result in _request_views(endpoints, timeout_ms).items():
+    for url, result in request_views(endpoints, timeout_ms).items():
         if isinstance(result, ClusterView):
             states[url] = result
             continue
@@ -365,6 +348,10 @@ def request_states(
             why = f"{_DENIED}: {why}"
         hint = exits.address_hint(result)
         failures[url] = why if hint is None else f"{why}; {hint}"
+    for failed in [*failures]:
+        responding = [at for at in states if url_of(at) == url_of(failed)]
+        if responding and all(families_differ(at, failed) for at in responding):
+            del failures[failed]
     return states, failures
 
 
@@ -381,8 +368,7 @@ def failures_of_members(
 
 def check_one_cluster(endpoints: Sequence[str]) -> None:
     """Raise WrongCluster if the endpoints belong to several clusters. Clients check this only for writes."""
-    wait_for_dns(endpoints, 1.0)
-    nodes = each_address(endpoints)
+    nodes = resolve_endpoints(endpoints, 1.0)
     if len(nodes) > 1 and (conflict := several_clusters(request_states(nodes, 1_000)[0])):
         raise WrongCluster(f"{conflict}; use the endpoints of one cluster")
 
