@@ -125,11 +125,18 @@ async def test_a_put_waits_for_those_on_another_channel() -> None:
     assert [places.try_enter(Place(1, tube)) for tube in "aab"] == [True, False, True]
 
 
+def queue_for_all(places: Window, timeout_ms: int) -> asyncio.Task[int]:
+    """Start a call that has to wait for the whole window."""
+    place = Place(PLACES, None)
+    assert not places.try_enter(place)
+    return asyncio.create_task(places.wait(place, timeout_ms))
+
+
 @pytest.mark.parametrize("has_entered", [False, True])
 async def test_a_cancelled_call_makes_room(has_entered: bool) -> None:
     places, first = Window(object), Place(PLACES, None)
     assert places.try_enter(first)
-    cancelled, last = (asyncio.create_task(places.wait(Place(PLACES, None), HOUR_MS)) for _ in "ab")
+    cancelled, last = (queue_for_all(places, HOUR_MS) for _ in "ab")
     await run_ready_tasks()
     if not has_entered:
         cancelled.cancel()
@@ -147,7 +154,7 @@ async def test_the_queue_times_out_only_without_service(
     monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: now_s)
     places, earlier = Window(object), [Place(1, None) for _ in range(3)]
     assert all(map(places.try_enter, earlier))
-    queued = asyncio.create_task(places.wait(Place(PLACES, None), 10_000))
+    queued = queue_for_all(places, 10_000)
     await run_ready_tasks()
     for place in earlier:
         now_s += 8

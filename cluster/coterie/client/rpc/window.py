@@ -82,15 +82,15 @@ class Window:
         return Place(1)
 
     async def wait(self, place: Place, timeout_ms: int) -> int:
-        """Enter the window after all earlier calls, and return the rest of the timeout.
+        """After `try_enter` has failed, enter after all earlier calls, and return the rest of the timeout.
 
         The timeout starts again whenever the cluster serves a call, so only an outage ends a long queue.
 
         Raises:
             Definite: the time is over.
         """
-        loop = self._loop
-        began = place.began = loop.time()
+        loop, began = self._loop, place.began
+        assert began is not None
         entered = self._queue[place] = loop.create_future()
         timer: asyncio.TimerHandle
 
