@@ -7,13 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from typing import Any
 
 import pytest
 
 from coterie.client.aio import AsyncClient
+from coterie.client.jobs import AsyncJob
 from coterie.client.rpc.events import Event, Resync
+from coterie.client.rpc.requests import Request, Response
 from coterie.client.session import AsyncSession
+from coterie.errors import Timeout
 from jepsen.progress import until
+from tests.client.network import InterceptedClient
 from tests.integration.cluster import NAMES, Cluster
 from tests.integration.proxies import Proxies
 
@@ -106,6 +111,53 @@ async def test_sessions_whose_owners_have_ended_expire(cluster: Cluster) -> None
         assert session.state == "lost"
         async with client.session() as other, other.lock("sdk/left", wait="5m"):
             pass
+
+
+@pytest.mark.parametrize("killed_before", [2, 3], ids=["probe", "repeat"])
+async def test_the_jobs_of_a_late_response_survive_the_death_of_the_leader(
+    cluster: Cluster, killed_before: int
+) -> None:
+    """The response to the first reserve is lost, and the leader is killed while the worker asks for it.
+
+    The second reserve is the probe of `Connection.outcome`, and the third one repeats the first.
+    """
+    leader, followers = await cluster.roles()
+    ran: list[tuple[int, int]] = []
+
+    class LosingClient(InterceptedClient):
+        reserves = 0
+
+        async def call(self, request: Request, **options: Any) -> Response:
+            if not request.path.endswith("/reserve"):
+                return await super().call(request, **options)
+            self.reserves += 1
+            if self.reserves == 1:
+                await super().call(request, **options)
+                raise Timeout("no response")
+            if self.reserves == killed_before:
+                await cluster.kill(leader)
+                # The election takes longer than this call, so the worker must ask again.
+                options["timeout_ms"] = 1
+            return await super().call(request, **options)
+
+    async def handle(job: AsyncJob) -> None:
+        ran.append((job.id, job.attempt))
+
+    async def are_done() -> bool:
+        return (await tube.show()).done == 3
+
+    name = f"sdk/late-{killed_before}"
+    urls = [cluster.members[node].url for node in (leader, *followers)]
+    async with LosingClient(",".join(urls), timeout_ms=120_000) as client:
+        tube, worker = client.tube(name), client.worker(name, handle=handle, concurrency=3)
+        # With this TTR, a job that the worker forgets does not run.
+        ids = [(await tube.put("x", ttr="1h", keep="1h")).job for _ in range(3)]
+        running = asyncio.create_task(worker.run())
+        await until(are_done, "three finished jobs")
+        worker.stop()
+        await running
+    await cluster.start(leader)
+    assert sorted(ran) == [(job, 1) for job in ids]
 
 
 async def test_a_watch_is_complete(cluster: Cluster) -> None:

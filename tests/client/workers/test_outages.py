@@ -221,6 +221,47 @@ async def test_a_job_whose_first_renewal_fails_is_released(served: ServedNode) -
     assert served.node.machine.jobs.store.jobs[1].reservation is None
 
 
+@pytest.mark.parametrize("shrinks_at", ["/reserve", "/touch"])
+async def test_the_jobs_of_a_late_response_start_only_in_free_slots(
+    served: ServedNode, shrinks_at: str
+) -> None:
+    """One job runs, and the response with three more is lost. Then the concurrency falls from 4 to 2."""
+    started: list[int] = []
+    may_end, jobs = asyncio.Event(), served.node.machine.jobs.store.jobs
+
+    class LosingClient(InterceptedClient):
+        has_lost = False
+
+        async def call(self, request: Request, **options: Any) -> Response:
+            response = await super().call(request, **options)
+            if self.has_lost and request.path.endswith(shrinks_at):
+                worker._set_concurrency(2)
+            elif not self.has_lost and len(response.body.get("jobs", ())) == 3 and request.wait_ms:
+                self.has_lost = True
+                raise Timeout("no response")
+            return response
+
+    async def handle(job: AsyncJob) -> None:
+        started.append(job.id)
+        await may_end.wait()
+
+    async with LosingClient(served.endpoint) as client:
+        tube, worker = client.tube("t"), client.worker("t", handle=handle, concurrency=4)
+        await tube.put("x", ttr="1h")
+        running = asyncio.create_task(worker.run())
+        await until(lambda: started)
+        await tube.put_many(["x"] * 3, ttr="1h")
+        await until(lambda: len(started) > 1)
+        # The worker releases the jobs that it cannot start.
+        await until(lambda: len(started) > 2 or not (jobs[3].reservation or jobs[4].reservation))
+        at_first = [*started]
+        may_end.set()
+        await until(lambda: len(started) >= 4)
+        worker.stop()
+        await running
+    assert (client.has_lost, at_first, sorted(started)) == (True, [1, 2], [1, 2, 3, 4])
+
+
 @pytest.mark.parametrize("result", [None, 7])
 async def test_the_grace_time_limits_the_wait_for_the_cluster(
     client: Outage, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, result: Any
