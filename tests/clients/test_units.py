@@ -72,7 +72,7 @@ def test_typescript() -> None:
     require(["node", "--version"], (20, 0))
     require(["npm", "--version"], (9, 0))
     files = set(node_programs.CLIENT.glob("test/*.test.ts"))
-    files.remove(node_programs.CLIENT / "test/cluster.test.ts")
+    files -= {node_programs.CLIENT / f"test/{name}.test.ts" for name in ("cluster", "blocking")}
     assert set(re.findall(r'^test\("(.*?)"', text_of(files), re.MULTILINE)) > LONG_IN_TYPESCRIPT
     # Node.js 20 has no option to skip tests. Later versions run all tests if their parent "<root>" matches.
     pattern = f"^(?!{any_of({*LONG_IN_TYPESCRIPT, '<root>'})})"

@@ -1,12 +1,14 @@
 import { isProblem, LostError, messageOf } from "./errors.js";
 import type { Operation } from "./operations.js";
-import type { Connection, Result } from "./rpc/connection.js";
+import type { Renewed } from "./platform/types.js";
+import type { Connection } from "./rpc/connection.js";
 import { onAbort, Scope } from "./signals.js";
-import { after, now } from "./time.js";
-import { BLOCKED_MS, renewals } from "./turns.js";
+import { after, CLOCK_CHECK_MS, now } from "./time.js";
 
-/** Timers do not count the time in which the machine sleeps, so the clock is read this often. */
-const CLOCK_CHECK_MS = 250;
+/** For how long a lease is renewed by default while the event loop is blocked. */
+export const STANDBY_MS = 300_000;
+
+let lastId = 0;
 
 /** Something that is held until it is lost. */
 export interface Held {
@@ -16,8 +18,6 @@ export interface Held {
   readonly token: number;
 }
 
-type Renewed = { expires_in_ms: number; cancel_requested?: boolean };
-
 export interface LeaseOptions {
   /** For messages, such as `session 7-5be1`. */
   subject: string;
@@ -25,7 +25,9 @@ export interface LeaseOptions {
   /** When the request that has created the lease was sent. */
   sentAt: number;
   marginMaxMs?: number;
-  renewal(): Operation<Renewed>;
+  /** For how long a thread renews it while the event loop is blocked; see `StandbyLease.limitMs`. */
+  standbyMs: number;
+  renewal: () => Operation<Renewed>;
   onRenewed?(body: Renewed): void;
   onError?(error: unknown): void;
 }
@@ -49,11 +51,13 @@ export function usableMs(ttlMs: number, marginMaxMs = Infinity): number {
 export class Lease {
   /** Aborted when it is lost or has ended. */
   readonly ended: Scope;
+  readonly #id = ++lastId;
   readonly #connection: Connection;
   readonly #options: LeaseOptions;
   #cancelTimer?: () => void;
   #isRenewing = false;
   #isRenewalDue = false;
+  #sentAt = -Infinity;
   #intervalMs = 0;
   #renewAt = 0;
   #deadline = 0;
@@ -69,21 +73,19 @@ export class Lease {
     this.ended = new Scope(connection.closed);
     this.#extend(options.ttlMs, options.sentAt);
     this.#setTimer();
+    this.#standBy();
     onAbort(this.ended, () => {
       this.#cancelTimer?.();
+      connection.standby?.delete(this.#id);
       this.ended[Symbol.dispose]();
     });
   }
 
   /** Read the clock, because the timer is late after a pause of the process. */
   isHeld(): boolean {
-    if (!this.ended.aborted && now() >= this.#deadline) this.ended.abort(this.#expiry());
+    if (this.#hasExpired()) this.#connection.standby?.collect();
+    if (this.#hasExpired()) this.ended.abort(this.#expiry());
     return !this.ended.aborted;
-  }
-
-  /** Return whether a blocked event loop has kept it from starting a renewal. */
-  isOverdue(): boolean {
-    return !this.#isRenewing && now() > this.#renewAt + BLOCKED_MS;
   }
 
   /** Renew it without delay; if a renewal is in progress, after that one. */
@@ -96,15 +98,25 @@ export class Lease {
     this.ended.abortWith(() => new LostError(`${this.#options.subject} was lost: ${why}`, { cause }));
   }
 
+  #hasExpired(): boolean {
+    return !this.ended.aborted && now() >= this.#deadline;
+  }
+
   /** End the lease or renew it, if the time for that has come. */
   #check(): void {
+    this.#connection.standby?.onTurn();
+    this.#connection.standby?.collect();
     if (!this.isHeld()) return;
     this.#checkedAt = now();
-    if (!this.#isRenewing && (this.#isRenewalDue || now() >= this.#renewAt)) {
-      const renewal = this.#renew().finally(() => renewals.delete(renewal));
-      renewals.add(renewal);
-    }
+    if (!this.#isRenewing && (this.#isRenewalDue || now() >= this.#renewAt)) void this.#renew();
     this.#setTimer();
+  }
+
+  #standBy(): void {
+    const { renewal, standbyMs: limitMs } = this.#options;
+    if (limitMs === 0 || this.ended.aborted) return;
+    const onRenewed = (body: Renewed, sentAt: number) => this.#renewed(body, sentAt);
+    this.#connection.standby?.set(this.#id, { renewal, intervalMs: this.#intervalMs, limitMs, onRenewed });
   }
 
   #setTimer(): void {
@@ -120,7 +132,9 @@ export class Lease {
       // A node that hangs must leave time for the others, but slow responses must not be dropped.
       const attemptMs = Math.max(this.#intervalMs, 2 * this.#responseMs);
       const options = { signal: this.ended, attemptMs, timeoutMs: Infinity };
-      this.#renewed(await this.#connection.send(this.#options.renewal(), options));
+      const { body, sentAt } = await this.#connection.send(this.#options.renewal(), options);
+      if (this.isHeld() && this.#renewed(body, sentAt)) this.#responseMs = now() - sentAt;
+      this.#standBy();
     } catch (error) {
       this.#lastError = error;
       this.#renewAt = now() + this.#intervalMs / 2;
@@ -131,15 +145,17 @@ export class Lease {
     this.#check();
   }
 
-  #renewed({ body, sentAt }: Result<Renewed>): void {
-    if (!this.isHeld()) return;
+  /** Apply a renewal and return true, unless a later one has overtaken it. */
+  #renewed(body: Renewed, sentAt: number): boolean {
+    if (sentAt < this.#sentAt) return false;
     this.#lastError = undefined;
-    this.#responseMs = now() - sentAt;
     this.#extend(body.expires_in_ms, sentAt);
     this.#options.onRenewed?.(body);
+    return true;
   }
 
   #extend(ttlMs: number, sentAt: number): void {
+    this.#sentAt = sentAt;
     this.#intervalMs = intervalMs(ttlMs);
     this.#renewAt = sentAt + this.#intervalMs;
     this.#deadline = sentAt + usableMs(ttlMs, this.#options.marginMaxMs);

@@ -1,6 +1,6 @@
 import type { RevokedGrant, SessionOpened } from "./api.js";
 import { ClosedError, isProblem, isRefusal, messageOf } from "./errors.js";
-import { hasEnded, Hold, Lease } from "./lease.js";
+import { hasEnded, Hold, Lease, STANDBY_MS } from "./lease.js";
 import { type Operation, operation } from "./operations.js";
 import type { Connection } from "./rpc/connection.js";
 import type { Push } from "./rpc/transport.js";
@@ -38,14 +38,19 @@ export class SessionState {
 
   static async open(
     connection: Connection,
-    options: Omit<SessionOptions, "signal"> & { signal?: Signal },
+    options: Omit<SessionOptions, "signal"> & { signal?: Signal; standbyMs?: number },
   ): Promise<SessionState> {
-    const { ttlMs = 10_000, name = connection.platform.processName, signal } = options;
+    const {
+      ttlMs = 10_000,
+      name = connection.platform.processName,
+      signal,
+      standbyMs = STANDBY_MS,
+    } = options;
     const opening = operation("openSession", { ttl: toDuration(ttlMs), name });
     for (const until = now() + connection.timeoutMs; ;) {
       // Each attempt opens another session. One whose response is lost holds nothing, and expires.
       const { body, sentAt } = await connection.send(opening, { signal });
-      const session = new SessionState(connection, body, sentAt);
+      const session = new SessionState(connection, body, sentAt, standbyMs);
       // After a slow response, too little of the TTL may be left.
       if (now() - sentAt < ttlMs / 2 || now() >= until) return session;
       void session.close();
@@ -56,6 +61,7 @@ export class SessionState {
     readonly connection: Connection,
     { id, session, ttl_ms: ttlMs }: SessionOpened,
     sentAt: number,
+    standbyMs: number,
   ) {
     this.id = id;
     this.secret = session;
@@ -63,6 +69,7 @@ export class SessionState {
       subject: `session ${id}`,
       ttlMs,
       sentAt,
+      standbyMs,
       renewal: () => operation("renewSession", { id, session, revoked: this.revoked }),
       onError: (error) => this.onError(error),
     });

@@ -2,6 +2,8 @@
 const TIMER_MAX_MS = 2 ** 31 - 1;
 /** Smaller differences between the two clocks are rounding errors and corrections. */
 const SLEEP_MIN_MS = 100;
+/** Timers do not count the time in which the machine sleeps, so a lease reads the clock this often. */
+export const CLOCK_CHECK_MS = 250;
 const UNITS_MS = { us: 1e-3, µs: 1e-3, ms: 1, s: 1e3, m: 6e4, h: 36e5, d: 864e5, w: 6048e5 };
 
 let wallOffsetMs = Date.now() - performance.now();

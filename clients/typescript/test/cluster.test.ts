@@ -427,19 +427,6 @@ test("stop returns although handlers hang, and they keep their work", { timeout:
   assert.deepEqual((await client.call("listJobs", { tube: "hanging", state: "ready" })).jobs, []);
 });
 
-for (const ending of ["returns", "throws"]) {
-  test(`a handler that blocks beyond its TTR and ${ending} is reported`, { timeout: 60_000 }, async () => {
-    const messages: string[] = [];
-    await using client = new Client({ ...patient, onError: ({ message }) => messages.push(message) });
-    await client.put(`blocks-${ending}`, "a", { ttrMs: 1000 });
-    client.worker(`blocks-${ending}`, (job) => {
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2000);
-      return ending === "returns" || job.token;
-    });
-    await until(async () => messages.some((message) => message.startsWith("cannot end job")));
-  });
-}
-
 for (const hangs of [true, false]) {
   test(`close ${hangs ? "keeps" : "releases"} the lock of a handler that ${hangs ? "hangs" : "returns"}`, async () => {
     await using client = new Client({ ...patient, onError: () => {} });
@@ -511,48 +498,4 @@ test("the deletes of one moment and the next reserve are one message", async (t)
     "reserveFromTubes 100",
   ]);
   assert.match(errors.join(), new RegExp(`^cannot end job ${id} [^,]*not_reserved$`));
-});
-
-for (const when of ["at once", "after a microtask", "after a timer"]) {
-  const skip =
-    when === "after a timer" && process.env.COTERIE_CA && "with TLS, Node.js sends one write in each turn";
-  test(`each job runs once if twenty handlers block the event loop ${when}`, { skip }, async () => {
-    await using client = new Client(patient);
-    const [tube, ttrMs, runs] = [`blocking-${when.length}`, 2500, [] as number[]];
-    await Promise.all(Array.from({ length: 20 }, (_, at) => client.put(tube, at, { ttrMs })));
-    async function block({ id }: Job): Promise<void> {
-      if (when !== "at once") await (when === "after a timer" ? setTimeout(1) : Promise.resolve());
-      runs.push(id);
-      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ttrMs / 5);
-    }
-    await using _ = client.worker(tube, block, { concurrency: 20 });
-    const count = async () => (await client.call("listJobs", { tube })).jobs.length;
-    await until(async () => runs.length > 20 || (await count()) === 0);
-    assert.equal(runs.length, 20);
-  });
-}
-
-test("a response that arrives while the event loop is blocked does not count as late", async (t) => {
-  await using client = new Client(patient);
-  await client.call("listTubes", {});
-  const { mock: sent } = t.mock.method(WebSocket.prototype, "send");
-  const put = client.put("blocked-loop", 1);
-  while (sent.callCount() === 0) await new Promise(setImmediate);
-  // An attempt has 5 s.
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5500);
-  await put;
-  assert.equal(sent.callCount(), 1);
-});
-
-test("a job that is lost because the event loop was blocked is reported with that cause", async () => {
-  const reports: string[] = [];
-  await using client = new Client({ ...patient, onError: (error) => reports.push(format(error)) });
-  await client.put("blocked-too-long", 1, { ttrMs: 1000 });
-  function block(job: Job): number {
-    if (job.attempt === 1) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1000);
-    return job.token;
-  }
-  await using _ = client.worker("blocked-too-long", block);
-  await until(async () => (await client.call("listJobs", { tube: "blocked-too-long" })).jobs.length === 0);
-  assert.match(reports.join(), /the event loop was blocked/);
 });

@@ -110,8 +110,9 @@ def test_units(package: Path) -> None:
 
 
 @in_module_loop
-async def test_with_a_cluster(package: Path, cluster: Cluster, tmp_path: Path) -> None:
-    """Run `test/cluster.test.ts`. Certificates and the token come from files in the environment."""
+@pytest.mark.parametrize("suite", ["cluster", "blocking"])
+async def test_with_a_cluster(package: Path, cluster: Cluster, tmp_path: Path, suite: str) -> None:
+    """Run a file of `test/` with TLS. Certificates and the token come from files in the environment."""
     authority = trustme.CA()
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     tls.verify_mode = ssl.CERT_REQUIRED
@@ -128,14 +129,27 @@ async def test_with_a_cluster(package: Path, cluster: Cluster, tmp_path: Path) -
         (tmp_path / name).write_bytes(content)
     environ = {name: str(tmp_path / name) for name in files} | {"COTERIE_ACCESS_TOKEN": ""}
     async with proxy(cluster, tls) as address:
-        command = "node dist/test/cluster.test.js"
+        command = f"node dist/test/{suite}.test.js"
         await output_of(command, package, COTERIE_ENDPOINTS=address, **environ)
 
 
 @in_module_loop
-async def test_blocking_handlers_without_tls(package, cluster):
-    command = "node --test-name-pattern='after a timer' dist/test/cluster.test.js"
-    await output_of(command, package, COTERIE_ENDPOINTS=endpoints_of(cluster))
+async def test_a_blocked_program_keeps_its_lock_while_its_node_is_frozen(package, cluster):
+    program = f"""
+        import {{ Client }} from "@coterie/client";
+        const client = new Client();
+        const lock = await client.lock("frozen-and-blocked");
+        process.kill({cluster.pid_of("n1")}, "SIGSTOP");
+        Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 15_000);
+        await lock.release();
+        await client.close();"""
+    environ = {"COTERIE_ENDPOINTS": endpoints_of(cluster), "COTERIE_NO_SHUFFLE": "1"}
+    try:
+        await output_of(
+            'node --input-type=module -e "$PROGRAM"', package, PROGRAM=program, **environ
+        )
+    finally:
+        cluster.signal("n1", signal.SIGCONT)
 
 
 @in_module_loop

@@ -11,6 +11,7 @@ import { onAbort } from "../signals.js";
 import { createAddresses, routeTo } from "./addresses.js";
 import { parseEndpoints, shuffled } from "./endpoints.js";
 import { createResolver } from "./resolver.js";
+import { createStandby } from "./standby.js";
 import type { ConnectionOptions, Platform } from "./types.js";
 
 restoreEnvironment();
@@ -53,6 +54,7 @@ export function createPlatform({
     token: typeof token === "function" ? token : () => token,
     isTokenReplaceable: typeof token === "function",
     credentials: () => [tls?.key ?? "", ...credentialsOfEnvironment()].map(String),
+    createStandby: (client) => createStandby(client, tls),
 
     connect: (endpoint, headers, signal) =>
       new Promise((resolve, reject) => {

@@ -53,6 +53,37 @@ export interface Addresses {
   refresh(endpoint: string): void;
 }
 
+/** The response to the renewal of a session or a job. */
+export type Renewed = { expires_in_ms: number; cancel_requested?: boolean };
+
+export interface StandbyLease {
+  renewal(): { call: string; body?: string };
+  /** The time between renewals. */
+  intervalMs: number;
+  /** A program that hangs must fail over, so the renewals end after this time without progress. */
+  limitMs: number;
+  onRenewed(body: Renewed, sentAt: number): void;
+}
+
+export interface StandbyClient {
+  /** Return the endpoints, the current one first, and the headers of a request. */
+  target(): { endpoints: string[]; headers: Record<string, string> };
+  report(message: string, cause: unknown): void;
+}
+
+/** Renews leases while the event loop is blocked. Their ids are unique in the process. */
+export interface Standby {
+  /** Call this for a new lease, and after each of its own renewals. */
+  set(id: number, lease: StandbyLease): void;
+  delete(id: number): void;
+  /** Give the leases the renewals that have succeeded. */
+  collect(): void;
+  /** Note that timers run. */
+  onTurn(): void;
+  /** Note that the program does not hang, although the event loop may be blocked. */
+  onProgress(): void;
+}
+
 /** The parts of the client that differ between Node.js and browsers. */
 export interface Platform {
   /** The base URLs that the client was given. */
@@ -66,6 +97,8 @@ export interface Platform {
   isTokenReplaceable?: boolean;
   /** Return the texts that have the credentials of this process: tokens, secrets and keys. */
   credentials?(): string[];
+  /** Missing in browsers, where a blocked page cannot get the messages of a thread. */
+  createStandby?(client: StandbyClient): Standby;
   /** Open a channel, which lasts until `signal` is aborted. `socket` is missing if the upgrade was refused. */
   connect(
     endpoint: string,

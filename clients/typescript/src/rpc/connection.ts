@@ -12,7 +12,7 @@ import {
   UnavailableError,
 } from "../errors.js";
 import type { Operation } from "../operations.js";
-import type { Platform } from "../platform/types.js";
+import type { Platform, Standby } from "../platform/types.js";
 import { abortable, Scope, settled, type Signal, sleep } from "../signals.js";
 import { after, backoffMs, now } from "../time.js";
 import type { Link } from "./link.js";
@@ -65,6 +65,7 @@ export interface Result<Body> {
 /** Sends operations to a cluster, and repeats them at the next node after a failure. */
 export class Connection {
   readonly nodes: Nodes;
+  readonly standby?: Standby;
   readonly #closed = new Scope();
   readonly #cleanUps = new Set<Promise<unknown>>();
   readonly #window = new Window(({ body }) => this.nodes.channelFor(body));
@@ -74,6 +75,8 @@ export class Connection {
   #token?: Promise<string | undefined>;
   /** The client's token in its last attempt. */
   lastToken?: string;
+  /** The client's header in its last call that has succeeded. */
+  #lastAuthorization?: string;
   #tokenState?: "accepted" | "refused";
   /** What the function for the token has thrown. Callers get these errors unchanged. */
   readonly #tokenErrors = new WeakSet<Error>();
@@ -89,6 +92,8 @@ export class Connection {
     readonly report: (message: string, cause: unknown) => void,
   ) {
     this.nodes = new Nodes(platform, this.closed);
+    const target = () => this.nodes.target(this.#lastAuthorization);
+    this.standby = platform.createStandby?.({ target, report });
   }
 
   get closed(): Scope {
@@ -219,7 +224,10 @@ export class Connection {
         );
         throwIfError(reply, operation);
         this.#served++;
-        if (needsOwnToken) this.onTokenAccepted();
+        if (needsOwnToken) {
+          this.onTokenAccepted();
+          this.#lastAuthorization = authorization;
+        }
         return {
           body: reply.body as Body,
           index: reply.index,

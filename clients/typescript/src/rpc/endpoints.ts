@@ -17,8 +17,8 @@ export class Endpoints {
     this.#order = platform.endpoints;
   }
 
-  get count(): number {
-    return this.#order.length;
+  get all(): readonly string[] {
+    return this.#order;
   }
 
   /** Wait for the first addresses of the names, and return all endpoints. */

@@ -40,7 +40,15 @@ export class Nodes {
   }
 
   get count(): number {
-    return this.#endpoints.count;
+    return this.#endpoints.all.length;
+  }
+
+  /** Return the endpoints, the current one first, and the headers of a request. */
+  target(authorization: string | undefined): { endpoints: string[]; headers: Record<string, string> } {
+    return {
+      endpoints: [...new Set([this.#endpoint, ...this.#endpoints.all])],
+      headers: { ...this.#cluster.headers(), ...(authorization && { authorization }) },
+    };
   }
 
   /** Before the first attempt, check that all endpoints belong to one cluster, and choose one that responds. */

@@ -32,7 +32,9 @@ export async function elect(
   const { ttlMs, name, value: note } = options;
   const resigned = new Scope();
   await loop.repeat(async (scope) => {
-    const session = new Session(await SessionState.open(loop.connection, { ttlMs, name, signal: scope }));
+    // A leader whose event loop is blocked should be replaced.
+    const opening = { ttlMs, name, signal: scope, standbyMs: 0 };
+    const session = new Session(await SessionState.open(loop.connection, opening));
     // The outcome of the handler reports a loss.
     await using _closing = { [Symbol.asyncDispose]: () => session.close() };
     const grant = await session.lock(lockOf(group), { note, signal: scope.signal });

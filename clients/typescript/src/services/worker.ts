@@ -6,7 +6,6 @@ import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
 import { poll } from "../rpc/waits.js";
 import { abortable, onAbort, Scope, settled, sleep } from "../signals.js";
 import { now } from "../time.js";
-import { ownTurn } from "../turns.js";
 import { attemptError, type Attempts, type Outcome } from "./attempts.js";
 import { masked } from "./credentials.js";
 import { Deletes } from "./deletes.js";
@@ -65,7 +64,6 @@ export async function work<Body>(
   const worker = /:\d{4,}$/.test(processName) ? processName : processName + START;
   /** Settled when the jobs of a reserve without a response are started or released. */
   let late: Promise<unknown> | undefined;
-  let allTouchedAt = -Infinity;
 
   async function reserve(signal: Scope): Promise<void> {
     // The jobs of a late response need the free capacity.
@@ -86,35 +84,39 @@ export async function work<Body>(
           late = connection.cleanUp(`find the jobs of ${loop.subject}`, startLate(outcome));
         },
       });
-      for (const reservation of body.jobs) start(reservation, firstSentAt);
+      start(body.jobs, firstSentAt);
     } catch (error) {
       if (!isProblem(error, "withdrawn", "grant_ended")) throw error;
     }
   }
 
-  function start(reservation: Reservation, sentAt: number): void {
-    const attempt = process(reservation, sentAt).finally(() => {
-      running.delete(reservation);
-      deleting.delete(reservation);
-      attempts.ended.wake();
+  /** A handler may block the event loop, so all jobs get their leases first. */
+  function start(reservations: Reservation[], sentAt: number): void {
+    const cancels = reservations.map(() => new Scope());
+    const leases = Promise.all(reservations.map((each, at) => leaseOf(each, sentAt, cancels[at]!)));
+    reservations.forEach((reservation, at) => {
+      const attempt = leases.then((all) => process(reservation, all[at], cancels[at]!));
+      const onEnded = () => {
+        running.delete(reservation);
+        deleting.delete(reservation);
+        attempts.ended.wake();
+      };
+      running.set(reservation, attempt.finally(onEnded));
     });
-    running.set(reservation, attempt);
   }
 
   /** These jobs count for the rate of their tube. After a release, they might wait for a whole period. */
   async function startLate(outcome: Promise<Result<Reserved>>): Promise<void> {
     const { jobs } = (await outcome).body;
-    if (!loop.stopping.aborted) return jobs.forEach((reservation) => start(reservation, -Infinity));
+    if (!loop.stopping.aborted) return start(jobs, -Infinity);
     await Promise.allSettled(
       jobs.map(({ job, token }) => connection.persist(operation("releaseJob", { job, token }))),
     );
   }
 
-  async function process(reservation: Reservation, sentAt: number): Promise<void> {
+  async function process(reservation: Reservation, lease: Lease | undefined, cancel: Scope): Promise<void> {
     const { job: id, tube, token, name, key, attempt, failures, max_failures: maxFailures } = reservation;
     const subject = `job ${id} of "${tube}"`;
-    const cancel = new Scope();
-    const lease = await leaseOf(reservation, sentAt, cancel);
     let outcome: Outcome = { is: "postponed" };
     if (lease) {
       const hold = new Hold(lease, subject, [token]);
@@ -136,10 +138,8 @@ export async function work<Body>(
       });
       const ended = new Scope();
       onAbort(lease.ended, () => void (ended.aborted || renewAfterLoss(reservation, ended, cancel)));
-      await ownTurn(connection.platform);
       outcome = await attempts.run(loop, hold, handler, job, { cancel });
       ended.abort();
-      if (lease.isOverdue()) touchAll(reservation);
       // The release of a cancelled job ignores its delay, and would free its group at once. So let it expire.
       if (outcome.is === "running" && cancel.aborted) return lease.lose("the client is closed");
       if (outcome.is === "done") {
@@ -186,21 +186,10 @@ export async function work<Body>(
       ttlMs,
       sentAt,
       marginMaxMs: MARGIN_MAX_MS,
+      standbyMs: attempts.standbyMs,
       renewal,
       onRenewed: (touched) => touched.cancel_requested && cancel.abort(),
     });
-  }
-
-  /**
-   * Renew all jobs now, without a timer. Handlers that block after an `await` can follow each other in one turn of the
-   * event loop, in which no response is read either. So the leases may still be lost, but no other worker gets the jobs.
-   * With TLS, this helps only once, because Node.js then sends one write in each turn.
-   */
-  function touchAll({ ttr_ms }: Reservation): void {
-    if (now() - allTouchedAt < intervalMs(ttr_ms)) return;
-    allTouchedAt = now();
-    for (const { job, token } of running.keys())
-      connection.send(operation("touchJob", { job, token })).catch(() => undefined);
   }
 
   /**
