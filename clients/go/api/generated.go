@@ -1475,6 +1475,81 @@ func (o DeleteJob) Request() (Request, *JobDeleted) {
 	return Request{Method: "POST", Path: "/v1/jobs/{job}/delete", Operation: "deleteJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(JobDeleted)
 }
 
+// PutParts is the operation POST /v1/jobs/{job}/parts. Add parts to a reserved job. They start when
+// its worker deletes it, and are dropped if the attempt ends otherwise.
+//
+// They start when you delete the job with this token; after any other end of the attempt, they are
+// dropped. The job then stays reserved until its parts are done. `always`: this step also starts if an
+// earlier part has failed or was cancelled. A part has no `key` and no `at`; its `delay` counts from
+// the start of its step.
+type PutParts struct {
+	Job int64 `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string `json:"-"`
+	// fencing token of the grant
+	Token int64 `json:"token"`
+	// 1..200 bytes of UTF-8 without control characters
+	Tube string       `json:"tube"`
+	Jobs []PutJobBody `json:"jobs"`
+	// parts start when all those of lower steps are done
+	Step   int64 `json:"step,omitzero"`
+	Always bool  `json:"always,omitzero"`
+}
+
+// Request implements [Operation].
+func (o PutParts) Request() (Request, *PartsPut) {
+	return Request{Method: "POST", Path: "/v1/jobs/{job}/parts", Operation: "putParts", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"job", o.Job}), new(PartsPut)
+}
+
+// ListParts is the operation GET /v1/jobs/{job}/parts. List the parts of a job that have started and
+// not ended.
+type ListParts struct {
+	Job int64 `json:"-"`
+	// only parts in these states, separated by commas
+	State string `json:"-"`
+	// start after this entry: `next` of the previous page
+	After int64 `json:"-"`
+	// maximum number of results
+	Limit int64 `json:"-"`
+	// linearizable: reflects every acknowledged write; stale: the state of this node
+	Consistency string `json:"-"`
+}
+
+// Request implements [Operation].
+func (o ListParts) Request() (Request, *PartPage) {
+	return Request{Method: "GET", Path: "/v1/jobs/{job}/parts", Operation: "listParts"}.with(param{"job", o.Job}, param{"state", o.State}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(PartPage)
+}
+
+// ListResults is the operation GET /v1/jobs/{job}/results. List the results of the parts of a job,
+// until that job has ended.
+type ListResults struct {
+	Job int64 `json:"-"`
+	// only parts with this name
+	Name string `json:"-"`
+	// start after this entry: `next` of the previous page
+	After int64 `json:"-"`
+	// linearizable: reflects every acknowledged write; stale: the state of this node
+	Consistency string `json:"-"`
+}
+
+// Request implements [Operation].
+func (o ListResults) Request() (Request, *ResultPage) {
+	return Request{Method: "GET", Path: "/v1/jobs/{job}/results", Operation: "listResults"}.with(param{"job", o.Job}, param{"name", o.Name}, param{"after", o.After}, param{"consistency", o.Consistency}), new(ResultPage)
+}
+
+// ExplainJob is the operation GET /v1/jobs/{job}/explain. Explain what a job waits for, or which of
+// its parts holds it up.
+type ExplainJob struct {
+	Job int64 `json:"-"`
+	// linearizable: reflects every acknowledged write; stale: the state of this node
+	Consistency string `json:"-"`
+}
+
+// Request implements [Operation].
+func (o ExplainJob) Request() (Request, *JobExplained) {
+	return Request{Method: "GET", Path: "/v1/jobs/{job}/explain", Operation: "explainJob"}.with(param{"job", o.Job}, param{"consistency", o.Consistency}), new(JobExplained)
+}
+
 // DeleteJobs is the operation POST /v1/tubes/{tube}/jobs/delete. Delete reserved jobs of a tube after
 // processing them.
 //
@@ -2705,8 +2780,9 @@ type BlockerView struct {
 // Cancelled is a schema of the API. `cancelled`: the job was not reserved, and never will be.
 //
 // Otherwise, it is reserved, for at most `expires_in_ms` unless its worker touches it, or it does not
-// exist. `job` is null if no job has the key. `cancel_requested`: the request had `running`, and the
-// worker is asked to stop. Its function may still run, and even succeed.
+// exist. `expires_in_ms` is also null for a job that waits for its parts. `job` is null if no job has
+// the key. `cancel_requested`: the request had `running`, and the worker is asked to stop. Its
+// function may still run, and even succeed.
 type Cancelled struct {
 	// id of the job
 	Job       *int64 `json:"job"`
@@ -3148,6 +3224,23 @@ type JobDeleted struct {
 	State string `json:"state"`
 }
 
+// JobExplained is a schema of the API. What a job waits for.
+//
+// `part`: of its first 1,000 parts at any depth, the one that most needs attention; null if the cause
+// is the job itself. `tube` and `reason` are about that part or job, and are null if the client may
+// not read its tube. `reason` is also null for a job that has ended. `text` and `advice` are for
+// people.
+type JobExplained struct {
+	// id of the job
+	Job int64 `json:"job"`
+	// id of the job
+	Part   *int64 `json:"part"`
+	Tube   string `json:"tube"`
+	Reason string `json:"reason"`
+	Text   string `json:"text"`
+	Advice string `json:"advice"`
+}
+
 // JobIdPage is a schema of the API. The ids of selected jobs; pass `next` as `after` to get the next
 // page, also after an empty one.
 //
@@ -3198,7 +3291,7 @@ type JobPut struct {
 // JobReserved is a schema of the API. The job is reserved.
 //
 // `session` is null for a worker without a session. The reservation ends after `expires_in_ms` unless
-// it is touched.
+// it is touched. `waits_for_parts`: no worker has the job, and it ends only with its parts.
 type JobReserved struct {
 	// id of the job
 	Job     int64  `json:"job"`
@@ -3206,7 +3299,8 @@ type JobReserved struct {
 	// milliseconds
 	ReservedForMs int64 `json:"reserved_for_ms"`
 	// milliseconds
-	ExpiresInMs int64 `json:"expires_in_ms"`
+	ExpiresInMs   int64 `json:"expires_in_ms"`
+	WaitsForParts bool  `json:"waits_for_parts,omitzero"`
 }
 
 // JobSelection is a schema of the API. Up to 500 jobs in the same state. This is also the body of a
@@ -3265,7 +3359,8 @@ type JobTotals struct {
 // dying, so it waits for a worker that has few other suspects. `created_at_ms`: when it was put.
 // `due_at_ms`: its date, the time of its schedule, or the end of its first delay. Both are in
 // milliseconds since 1970, and never change. `cancel_requested`: the job is reserved, and its worker
-// is asked to stop.
+// is asked to stop. `parts`: the progress of its parts. A reserved job that has them waits for them,
+// and has no worker. `parent`: the job of which it is a part.
 type JobView struct {
 	// id of the job
 	Job   int64  `json:"job"`
@@ -3310,9 +3405,12 @@ type JobView struct {
 	// id of the job
 	BlockedBy *int64 `json:"blocked_by"`
 	// the schedule that has put the job
-	Schedule        string `json:"schedule"`
-	Suspect         bool   `json:"suspect"`
-	CancelRequested bool   `json:"cancel_requested"`
+	Schedule        string      `json:"schedule"`
+	Suspect         bool        `json:"suspect"`
+	CancelRequested bool        `json:"cancel_requested"`
+	Parts           *PartCounts `json:"parts,omitzero"`
+	// id of the job
+	Parent *int64 `json:"parent,omitzero"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
@@ -3344,9 +3442,9 @@ type KeysFull struct {
 
 // LastError is a schema of the API. The last failed attempt.
 //
-// `type`: class of the error, or `time_to_run_exceeded` or `session_expired`; `buried` by a client of
-// beanstalkd's protocol. `worker`: null for a worker without a name or a session. `at_ms`: when, in
-// milliseconds since 1970.
+// `type`: class of the error, or `time_to_run_exceeded`, `session_expired` or `parts_failed`; `buried`
+// by a client of beanstalkd's protocol. `worker`: null for a worker without a name or a session.
+// `at_ms`: when, in milliseconds since 1970.
 type LastError struct {
 	Type    string `json:"type"`
 	Message string `json:"message"`
@@ -3555,6 +3653,12 @@ type MemoryUse struct {
 	Numbers        []LimitUse       `json:"numbers,omitzero"`
 }
 
+// NestedGroup is a schema of the API. A job with a group cannot have a part with a group.
+type NestedGroup struct {
+	// id of the job
+	Job int64 `json:"job"`
+}
+
 // NoTicketFree is a schema of the API. No ticket is free.
 //
 // `claimed` of the `tickets` are held. `holder` has the oldest claim, or the one on the requested
@@ -3701,6 +3805,37 @@ type OneReserved struct {
 // OverridesNotAllowed is a schema of the API. The FIFO queue does not allow overrides.
 type OverridesNotAllowed struct {
 	Name string `json:"name"`
+}
+
+// PartCounts is a schema of the API. The numbers of the parts of a job. `total` grows when a part
+// starts its own parts, because these count too.
+type PartCounts struct {
+	Total     int64 `json:"total"`
+	Done      int64 `json:"done"`
+	Failed    int64 `json:"failed"`
+	Cancelled int64 `json:"cancelled"`
+}
+
+// PartPage is a schema of the API. The parts that have started and not ended, oldest first; pass
+// `next` as `after` to get the next page, also after an empty one.
+type PartPage struct {
+	Jobs []JobView `json:"jobs"`
+	Next string    `json:"next,omitzero"`
+}
+
+// PartResult is a schema of the API. The result of a part that is done. A part with parts has the
+// `name` and the `result` of its last one.
+type PartResult struct {
+	Name string `json:"name"`
+	// as a payload, or null
+	Result Payload `json:"result"`
+}
+
+// PartsPut is a schema of the API. The attempt has added this `total` number of parts so far.
+type PartsPut struct {
+	// id of the job
+	Job   int64 `json:"job"`
+	Total int64 `json:"total"`
 }
 
 // PlaceView is a schema of the API. The status of a place. `ahead` counts the visitors who wait before
@@ -3902,10 +4037,10 @@ type RefusedTask struct {
 //
 // `attempt` counts the reservations of the job, including this one. `failures`: its failed attempts
 // that count towards `max_failures`. `keep_ms`: how long the job stays with its result after it is
-// done. With a session, `ttr_ms` is at most the time until it expires. The job is given up after
-// `max_failures` failures; 0: no limit. `created_at_ms`: when it was put. `due_at_ms`: its date, the
-// time of its schedule, or the end of its first delay. Both are in milliseconds since 1970, and never
-// change.
+// done; at least 1 for a part, whose result is needed. With a session, `ttr_ms` is at most the time
+// until it expires. The job is given up after `max_failures` failures; 0: no limit. `created_at_ms`:
+// when it was put. `due_at_ms`: its date, the time of its schedule, or the end of its first delay.
+// Both are in milliseconds since 1970, and never change.
 type Reservation struct {
 	// id of the job
 	Job  int64  `json:"job"`
@@ -3959,6 +4094,20 @@ type ResourceView struct {
 	QueueLength int64         `json:"queue_length"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
+}
+
+// ResultPage is a schema of the API. Results in the order of the parts; pass `next` as `after` to get
+// the next page, also after an empty one.
+type ResultPage struct {
+	Results []PartResult `json:"results"`
+	Next    string       `json:"next,omitzero"`
+}
+
+// ResultsNotStored is a schema of the API. Some results of the parts of a job did not fit into the
+// memory, or into 16 MiB.
+type ResultsNotStored struct {
+	// id of the job
+	Job int64 `json:"job"`
 }
 
 // Retry is a schema of the API. The limit of failed attempts, and the backoff between them. Null: as
@@ -4175,7 +4324,8 @@ type RoomView struct {
 // time, in milliseconds since 1970.
 //
 // `reserved_for_ms` is null unless the job is reserved. `cancel_requested`: its worker is asked to
-// stop.
+// stop. `parts`: the progress of its parts. A reserved job that has them waits for them, and has no
+// worker.
 type RunView struct {
 	// id of the job
 	Job   int64  `json:"job"`
@@ -4185,8 +4335,9 @@ type RunView struct {
 	Attempts int64 `json:"attempts"`
 	Failures int64 `json:"failures"`
 	// milliseconds
-	ReservedForMs   *int64 `json:"reserved_for_ms"`
-	CancelRequested bool   `json:"cancel_requested,omitzero"`
+	ReservedForMs   *int64      `json:"reserved_for_ms"`
+	CancelRequested bool        `json:"cancel_requested"`
+	Parts           *PartCounts `json:"parts,omitzero"`
 }
 
 // ScheduleJob is a schema of the API. The job that a schedule puts, with the options of a put. A new
@@ -4852,6 +5003,12 @@ type TooManyGrants struct {
 	Limit int64  `json:"limit"`
 }
 
+// TooManyParts is a schema of the API. An attempt can add 200,000 parts, with 10,000 requests.
+type TooManyParts struct {
+	// id of the job
+	Job int64 `json:"job"`
+}
+
 // TooMuchWork is a schema of the API. The request would keep the cluster busy for too long.
 //
 // `field` is the list that is too long, and `most` the number of its first items that fit.
@@ -4951,7 +5108,8 @@ type TubeSet struct {
 // been ready, among up to 16 of the first jobs. `groups`: those that have jobs. `throttled_for_ms`:
 // time until the `rate` allows the next reservation. `failing`: most of its recent attempts have
 // failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker holds only one,
-// and a quarter of this number.
+// and a quarter of this number. `waiting_for_parts`: the `reserved` jobs that wait for their parts,
+// and have no worker.
 type TubeView struct {
 	Tube      string `json:"tube"`
 	Ready     int64  `json:"ready"`
@@ -4986,6 +5144,7 @@ type TubeView struct {
 	Failing           bool   `json:"failing"`
 	Suspects          int64  `json:"suspects"`
 	Paused            bool   `json:"paused"`
+	WaitingForParts   int64  `json:"waiting_for_parts,omitzero"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
@@ -5429,6 +5588,15 @@ const ErrRoomNotFound Code = "room_not_found"
 
 // ErrRoomInUse is the code of a problem document. Its details are a [RoomInUse].
 const ErrRoomInUse Code = "room_in_use"
+
+// ErrNestedGroup is the code of a problem document. Its details are a [NestedGroup].
+const ErrNestedGroup Code = "nested_group"
+
+// ErrTooManyParts is the code of a problem document. Its details are a [TooManyParts].
+const ErrTooManyParts Code = "too_many_parts"
+
+// ErrResultsNotStored is the code of a problem document. Its details are a [ResultsNotStored].
+const ErrResultsNotStored Code = "results_not_stored"
 
 // ErrDuplicateKey is the code of a problem document. Its details are a [DuplicateKey].
 const ErrDuplicateKey Code = "duplicate_key"

@@ -7,7 +7,7 @@ Commands and outcomes have the numbers 210 to 219.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, ClassVar, Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
@@ -24,6 +24,7 @@ from coterie.api.jobs import (
     JobName,
     JobState,
     Keep,
+    PartCounts,
     Retry,
     RetrySettings,
     Ttr,
@@ -318,7 +319,10 @@ class RunView(msgspec.Struct, frozen=True):
     """A job of a schedule that is in progress. `due_at_ms` is its due time, in milliseconds since 1970.
 
     `reserved_for_ms` is null unless the job is reserved. `cancel_requested`: its worker is asked to stop.
+    `parts`: the progress of its parts. A reserved job that has them waits for them, and has no worker.
     """
+
+    newer: ClassVar[Mapping[str, int]] = {"parts": 2}
 
     job: JobId
     state: JobState
@@ -327,6 +331,7 @@ class RunView(msgspec.Struct, frozen=True):
     failures: int
     reserved_for_ms: Ms | None
     cancel_requested: bool = False
+    parts: PartCounts | None = None
 
 
 class LastRun(Value, frozen=True):

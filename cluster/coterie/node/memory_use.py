@@ -16,7 +16,6 @@ from coterie.api.primitives import COLLECTIONS
 from coterie.machine.kernel.accounts import INFORMATION, Accounts
 from coterie.machine.kernel.parts import parts_of, parts_of_ceiling
 from coterie.machine.machine import Machine
-from coterie.machine.primitives.jobs.tubes import RESERVED
 
 MayRead: TypeAlias = Callable[[str, str], bool]
 """Returns whether a client may read an object, given its kind and name."""
@@ -107,7 +106,7 @@ def why_full(machine: Machine, quota: int, *, names_tubes: bool) -> str:
 def _largest_tubes(machine: Machine) -> list[TubeMemory]:
     tubes = nlargest(LARGEST_MAX, machine.jobs.store.tubes.values(), attrgetter("job_bytes"))
     return [
-        TubeMemory(tube.name, tube.job_bytes, bool(tube.waiters or tube.queues[RESERVED]))
+        TubeMemory(tube.name, tube.job_bytes, bool(tube.waiters or next(tube.running(), None)))
         for tube in tubes
         if tube.job_bytes
     ]

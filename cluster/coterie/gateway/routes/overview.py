@@ -26,7 +26,7 @@ from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import ReadContext
 from coterie.machine.kernel.names import Sorted, with_prefix
-from coterie.machine.primitives.jobs.tubes import RESERVED, Tube
+from coterie.machine.primitives.jobs.tubes import Tube
 from coterie.machine.primitives.tasks.pools import TaskPool
 
 ACTIVITIES_MAX: Final = 1_000
@@ -71,8 +71,7 @@ def show_workers(context: ReadContext, request: ParsedRequest) -> Workers:
 def _activities(tubes: list[Tube], pools: list[TaskPool], now_ms: int) -> Iterator[WorkerActivity]:
     """Yield the waiting workers last, so that no busy one looks idle in a list that is cut."""
     for tube in tubes:
-        reserved = tube.queues[RESERVED]
-        for job in reserved.after() if reserved else ():
+        for job in tube.running():
             reservation = job.reservation
             assert reservation is not None
             held_ms = max(0, now_ms - reservation.since_ms)

@@ -7,7 +7,7 @@ principal that has the most loses its oldest ones.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
@@ -15,7 +15,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from coterie.api import limits
-from coterie.api.jobs import FinishedState
+from coterie.api.jobs import FinishedState, PartCounts
 from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
@@ -37,9 +37,11 @@ class FinishedJob(Record, gc=False):
 
     Attributes:
         expires_ms: cluster time at which it is removed.
+        parts: the final counts of its parts.
     """
 
     counts_as: ClassVar[str] = "finished jobs"
+    newer: ClassVar[Mapping[str, int]] = {"parts": 2}
 
     id: int
     tube: str
@@ -61,6 +63,7 @@ class FinishedJob(Record, gc=False):
     result_is_text: bool | None
     expires_ms: int
     name: str | None = None
+    parts: PartCounts | None = None
 
     @property
     def data_bytes(self) -> int:

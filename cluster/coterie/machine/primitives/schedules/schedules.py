@@ -66,6 +66,7 @@ class Schedules(WallTimePrimitive):
         self._core = core
         self.by_name: SortedDict[str, Schedule] = SortedDict()
         self.names = self.by_name
+        self._flows = jobs.store.flows
         self.runs = Runs(core, jobs, self.by_name)
         self.due_times = DueTimes(core, self.runs)
         self.handlers = {
@@ -182,14 +183,18 @@ class Schedules(WallTimePrimitive):
 
     def summary(self, name: str, now_ms: int) -> ScheduleSummary:
         """Return a schedule that exists, without its history."""
-        return ScheduleSummary(**members_of(self.by_name[name], self.runs.of(name), now_ms))
+        return ScheduleSummary(
+            **members_of(self.by_name[name], self.runs.of(name), self._flows, now_ms)
+        )
 
     def view(self, name: str, now_ms: int) -> ScheduleView | None:
         """Return one schedule; None if it does not exist."""
         if (schedule := self.by_name.get(name)) is None:
             return None
         history = self._core.tallies.runs.get(name) or [*filter(None, [schedule.last_run])]
-        return ScheduleView(**members_of(schedule, self.runs.of(name), now_ms), history=history)
+        return ScheduleView(
+            **members_of(schedule, self.runs.of(name), self._flows, now_ms), history=history
+        )
 
     # Snapshots.
 

@@ -11,6 +11,7 @@ from coterie.api import limits
 from coterie.api.failures import MESSAGES, SCHEDULE_MESSAGES, with_message
 from coterie.api.jobs import STATES
 from coterie.api.schedules import OVERLAP_RULES, RunView, ScheduleState
+from coterie.machine.primitives.jobs.flows import Flow, Flows
 from coterie.machine.primitives.jobs.tubes import (
     DELAYED,
     READY,
@@ -30,7 +31,9 @@ _BY_JOB: Final[dict[int, ScheduleState]] = {
 """The state of a schedule by that of its job. With several jobs, the first match counts."""
 
 
-def members_of(schedule: Schedule, jobs: Sequence[Job], now_ms: int) -> dict[str, Any]:
+def members_of(
+    schedule: Schedule, jobs: Sequence[Job], flows: Flows, now_ms: int
+) -> dict[str, Any]:
     """Return the members of a `ScheduleSummary`, given the jobs that are in progress."""
     timing, due_time, error = schedule.timing, schedule.due_time, schedule.last_error
     jobs = jobs[: limits.RUNS_PER_SCHEDULE_MAX]
@@ -49,7 +52,7 @@ def members_of(schedule: Schedule, jobs: Sequence[Job], now_ms: int) -> dict[str
         "next_due_at_ms": None if due_time is None else due_time.due_at_ms,
         "next_run_at_ms": None if due_time is None else due_time.run_at_ms,
         "buffered_due_at_ms": schedule.buffered_ms,
-        "runs": [_view_of_run(job, now_ms) for job in jobs],
+        "runs": [_view_of_run(job, flows.started(job.id), now_ms) for job in jobs],
         "fired": schedule.fired,
         "skipped": schedule.skipped,
         "missed": schedule.missed,
@@ -75,7 +78,7 @@ def _state(schedule: Schedule, jobs: Sequence[Job]) -> ScheduleState:
     return "over" if schedule.is_over else "scheduled"
 
 
-def _view_of_run(job: Job, now_ms: int) -> RunView:
+def _view_of_run(job: Job, flow: Flow | None, now_ms: int) -> RunView:
     reservation, past = job.reservation, job.history or JobCounters()
     return RunView(
         job=job.id,
@@ -85,4 +88,5 @@ def _view_of_run(job: Job, now_ms: int) -> RunView:
         failures=past.failures,
         reserved_for_ms=None if reservation is None else max(0, now_ms - reservation.since_ms),
         cancel_requested=reservation is not None and reservation.cancel_requested,
+        parts=None if flow is None else flow.counts,
     )
