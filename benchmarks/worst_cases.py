@@ -601,6 +601,78 @@ def packed_failed_jobs_with_taken_keys(s: State) -> None:
         failed_jobs_with_taken_keys(s, partial(_job, is_packed=True))
 
 
+def _add_parts(
+    held: jobs.Reservation, total: int, step: int = 0, **options: Any
+) -> Iterator[jobs.PutParts]:
+    """Yield the commands that add parts to a job, each with its own options."""
+    singles = (jobs.PutJob("t", b"", name=f"n{at}", keep_ms=HOUR, **options) for at in range(total))
+    for puts in _puts(singles, limits.JOBS_PER_PUT_MAX):
+        yield jobs.PutParts("t", held.job, held.token, step, step > 1, puts.options, puts.jobs)
+
+
+def _reserved(s: State, tube: str, total: int) -> list[jobs.Reservation]:
+    reserved = s.build(
+        [jobs.ReserveJobs((tube,), limit=min(total, 1_000))] * (1 + (total - 1) // 1_000)
+    )
+    return [one for each in reserved for one in each.jobs]
+
+
+@case(jobs.PutParts)
+def a_job_with_all_parts(s: State) -> None:
+    total = len(s.range(limits.PARTS_PER_JOB_MAX // 4))
+    s.build([jobs.PutJob("flows", b"", keep_ms=HOUR)] * 2)
+    first, second = _reserved(s, "flows", 2)
+    s.send(_add_parts(first, total, group="g"), "with groups")
+    s.send([jobs.ReleaseJob(first.job, first.token, delay_ms=LONG)], "that drops them")
+    for step in range(3):
+        s.build(_add_parts(second, total, step, ttr_ms=HOUR, retry=jobs.Retry(1)))
+    s.send([jobs.DeleteJob(second.job, second.token)], "that starts them")
+    held = iter(_reserved(s, "t", total))
+    result = bytes(limits.JOB_RESULT_BYTES_MAX)
+    s.send(
+        (jobs.DeleteJob(one.job, one.token, result) for one in islice(held, total // 4)), "of parts"
+    )
+    s.batches(jobs.DeleteJob(one.job, one.token) for one in islice(held, total // 4))
+    for note in "before a step with always", "that fails the job":
+        *others, last = (jobs.FailJob(one.job, one.token) for one in held)
+        s.build(others)
+        s.send([last], note)
+        held = iter(_reserved(s, "t", total))
+    s.send([jobs.KickJob(second.job)], "that retries its parts")
+    s.send([jobs.CancelJob(second.job, running=True)], "of all parts")
+
+
+@case()
+def many_jobs_with_parts(s: State) -> None:
+    """Their group is full when they are retried."""
+    total = len(s.range(MANY // 10))
+    s.build([jobs.PutJob("flows", b"", group="g")] * (total + 1))
+    *held, last = _reserved(s, "flows", total + 1)
+    s.build(adding for one in held for adding in _add_parts(one, 1))
+    s.send((jobs.DeleteJob(one.job, one.token) for one in held[: total // 2]), "that start parts")
+    s.build(jobs.DeleteJob(one.job, one.token) for one in _still_held(s, held))
+    s.build(jobs.FailJob(one.job, one.token) for one in _reserved(s, "t", total))
+    s.build([jobs.SetTube("flows", group_limit=1), *[jobs.RetryJobs("flows")] * (1 + total // 50)])
+    s.build([jobs.SetTube("flows", group_limit=MANY), jobs.DeleteJob(last.job, last.token)])
+    s.send([jobs.ReserveJobs(("flows",), wait_ms=HOUR)], "that lets them continue")
+
+
+def _still_held(s: State, held: list[jobs.Reservation]) -> list[jobs.Reservation]:
+    return [one for one in held if not s.machine.jobs.store.flows.started(one.job)]
+
+
+@case()
+def deeply_nested_parts(s: State) -> None:
+    s.build([jobs.PutJob("t", b"")])
+    for _ in s.range(MANY // 50):
+        [held] = _reserved(s, "t", 1)
+        s.build([*_add_parts(held, 1), jobs.DeleteJob(held.job, held.token)])
+    [held] = _reserved(s, "t", 1)
+    s.send([jobs.FailJob(held.job, held.token)], "that fails all")
+    s.send([jobs.KickJob(1)], "that retries all")
+    s.send((jobs.DeleteJob(one.job, one.token) for one in _reserved(s, "t", 1)), "that ends all")
+
+
 @case()
 def suspects(s: State) -> None:
     total = len(s.range(MANY))
