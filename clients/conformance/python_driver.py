@@ -126,7 +126,7 @@ class Driver:
     def function(self, id: int, describe: Callable[[Any], dict[str, Any]]) -> Callable[[Any], Any]:
         """Return the function for a worker, a runner or an election."""
 
-        async def function(held: Any) -> None:
+        async def function(held: Any) -> Any:
             token, finished = self.start(id, held, describe)
             waiting, interruption = asyncio.wrap_future(finished), None
             while not waiting.done():
@@ -137,6 +137,7 @@ class Driver:
                     emit_lost(id, token, held)
             if ending := end(held, finished.result(), interruption):
                 await ending
+            return finished.result().get("result")
 
         return function
 
@@ -305,6 +306,15 @@ class Driver:
                 ]
             }
 
+    async def do_put_parts(self, _: int, command: Command) -> None:
+        options = {name: command[name] for name in ("token", "step", "always") if name in command}
+        put_parts, job = self.client.tube(command["tube"]).put_parts, self.held[command["token"]]
+        await self.call(put_parts, bodies_of(command), job=job.id, **options)
+
+    async def do_results(self, _: int, command: Command) -> dict[str, Any]:
+        found = await self.call(self.client.tube(command["tube"]).results, command["job"])
+        return {"results": [one.result for one in found]}
+
     async def do_put_task(self, _: int, command: Command) -> None:
         task = {"id": command["task"], **{key: command.get(key) for key in ("data", "permanent")}}
         await self.call(self.client.pool(command["pool"]).put, [task])
@@ -415,7 +425,7 @@ class SyncDriver(Driver):
         await self.call(list, map(report, items))
 
     def function(self, id: int, describe: Callable[[Any], dict[str, Any]]) -> Callable[[Any], Any]:
-        def function(held: Any) -> None:
+        def function(held: Any) -> Any:
             token, finished = self.start(id, held, describe)
             interruption = None
             # A thread cannot be cancelled, so it checks regularly.
@@ -428,6 +438,7 @@ class SyncDriver(Driver):
                 interruption = error
                 emit_lost(id, token, held)
             end(held, finished.result(), interruption)
+            return finished.result().get("result")
 
         return function
 

@@ -36,9 +36,11 @@ type Job struct {
 	// first delay. A retry changes neither.
 	CreatedAt, DueAt time.Time
 	// Result is set by the handler: text, bytes, or a value that encoding/json can encode, of at most
-	// 16 KiB. It is stored if the job is kept; see [api.PutJob] and [api.GetJob]. If it cannot be
+	// 16 KiB. It is stored if the job is a part, or is kept; see [api.PutJob] and [api.GetJob]. If it cannot be
 	// stored, this is logged, and the job is done without it.
 	Result any
+
+	parts parts
 }
 
 // WorkerConfig configures [Client.NewWorker].
@@ -275,10 +277,13 @@ func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 		stop := context.AfterFunc(l.ctx, func() { renewAfterLoss(running, l) })
 		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Name: r.Name, Body: r.Body, Token: r.Token,
 			Attempt: r.Attempt, Failures: r.Failures, MaxFailures: r.MaxFailures, Group: r.Group,
-			CreatedAt: time.UnixMilli(r.CreatedAtMs), DueAt: time.UnixMilli(r.DueAtMs)}
+			CreatedAt: time.UnixMilli(r.CreatedAtMs), DueAt: time.UnixMilli(r.DueAtMs), parts: parts{client: c}}
 		outcome = w.attempt(attemptCtx, name, &job.held, false, func(ctx context.Context) error {
 			started()
 			err := w.handle(ctx, job)
+			if err == nil {
+				err = job.parts.end()
+			}
 			if err == nil && job.Result != nil && r.KeepMs > 0 {
 				result = w.encodeResult(job)
 			}

@@ -1508,7 +1508,7 @@ type ListParts struct {
 	// only parts in these states, separated by commas
 	State string `json:"-"`
 	// start after this entry: `next` of the previous page
-	After int64 `json:"-"`
+	After string `json:"-"`
 	// maximum number of results
 	Limit int64 `json:"-"`
 	// linearizable: reflects every acknowledged write; stale: the state of this node
@@ -1527,7 +1527,7 @@ type ListResults struct {
 	// only parts with this name
 	Name string `json:"-"`
 	// start after this entry: `next` of the previous page
-	After int64 `json:"-"`
+	After string `json:"-"`
 	// linearizable: reflects every acknowledged write; stale: the state of this node
 	Consistency string `json:"-"`
 }

@@ -7,7 +7,6 @@ export {
   type ClientOptions,
   type JobSelector,
   type PutManyOptions,
-  type PutOptions,
   type TaskDefinition,
 } from "./client.js";
 export {
@@ -21,6 +20,7 @@ export {
   ProblemError,
   UnavailableError,
 } from "./errors.js";
+export type { PutOptions } from "./job-options.js";
 export type { Held } from "./lease.js";
 export type { OperationName, RequestOf, ResponseOf } from "./operations.js";
 export { PutIncompleteError } from "./puts.js";
@@ -28,6 +28,7 @@ export type { CallOptions } from "./rpc/connection.js";
 export type { Schedule, ScheduleSettings } from "./schedule.js";
 export type { AttemptOptions } from "./services/attempts.js";
 export type { ElectionOptions, Leader } from "./services/election.js";
+export type { PartOptions, PartResult } from "./services/parts.js";
 export type { RunnerOptions, Task } from "./services/runner.js";
 export type { Handler, Service } from "./services/service.js";
 export type { Job } from "./services/worker.js";

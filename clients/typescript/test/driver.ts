@@ -50,7 +50,7 @@ function keep(id: number, grant: Grant): { token: number } {
   return { token: grant.token };
 }
 
-async function handle(id: number, held: Held, members: object): Promise<void> {
+async function handle(id: number, held: Held, members: object): Promise<unknown> {
   const { token } = held;
   const silence = onLost(held.signal, { id, token }, held);
   print({ id, event: "started", token, ...members });
@@ -59,6 +59,7 @@ async function handle(id: number, held: Held, members: object): Promise<void> {
   if (how.interrupted) held.signal.throwIfAborted();
   if (how.delay_ms !== undefined) throw new PostponeError(how.delay_ms);
   if (how.error) throw how.permanent ? new PermanentError(how.error) : new Error(how.error);
+  return how.result;
 }
 
 function start(id: number, service: Service): void {
@@ -211,6 +212,12 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         id,
         client.election(command.group, (held) => handle(id, held, {}), { ttlMs, value: command.value }),
       );
+    case "put_parts": {
+      const job = functions.get(command.token)!.held as Job;
+      return job.putParts(command.tube, bodiesOf(command), { step: command.step, always: command.always });
+    }
+    case "results":
+      return { results: (await client.results(command.job)).map(({ result }) => result) };
     case "finish":
       return functions.get(command.token)?.finish(command);
     case "stop":

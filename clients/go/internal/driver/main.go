@@ -23,16 +23,16 @@ import (
 type object = map[string]any
 
 type command struct {
-	ID, Of, Session, Units, Count, After                    int64
+	ID, Of, Session, Units, Count, After, Step, Job         int64
 	Do, CA, Call, Name, Ticket, Tube, Key, Pool, Task, Path string
 	Group, Value, Error                                     string
 	Endpoints                                               []string
 	Labels                                                  map[string]string
-	Token, Body, Data                                       any
+	Token, Body, Data, Result                               any
 	TokenFile                                               string `json:"token_file"`
 	Sizes                                                   []int
 	Keys                                                    []string
-	Shared, Permanent, Interrupted                          bool
+	Shared, Permanent, Interrupted, Always                  bool
 	Concurrency, Cancellable                                int
 	Timeout                                                 ms     `json:"timeout_ms"`
 	TTL                                                     ms     `json:"ttl_ms"`
@@ -61,6 +61,7 @@ var (
 	cancels  sync.Map // by the id of a command
 	objects  sync.Map // sessions, grants and services, by the id of their command
 	attempts sync.Map // by token
+	running  sync.Map // jobs, by token
 	output   sync.Mutex
 	ended    = make(chan struct{})
 )
@@ -249,6 +250,7 @@ func execute(ctx context.Context, c command) (object, error) {
 	case "work":
 		config := coterie.WorkerConfig{Tubes: []string{c.Tube}, Concurrency: c.Concurrency, MaxRunTime: c.MaxRun.duration()}
 		serve(ctx, c, client.NewWorker(config, func(ctx context.Context, job *coterie.Job) error {
+			running.Store(float64(job.Token), job)
 			return handle(ctx, c, job.Token, job.Err, object{"job": job.ID, "body": job.Body, "name": job.Name, "max_failures": job.MaxFailures,
 				"created_at_ms": job.CreatedAt.UnixMilli(), "due_at_ms": job.DueAt.UnixMilli()})
 		}))
@@ -266,7 +268,23 @@ func execute(ctx context.Context, c command) (object, error) {
 		serve(ctx, c, client.NewCandidate(config, func(ctx context.Context, leadership *coterie.Grant) error {
 			return handle(ctx, c, leadership.Token(), leadership.Err, object{})
 		}))
+	case "put_parts":
+		job, _ := find[*coterie.Job](&running, c.Token)
+		if c.Always {
+			return nil, job.PutPartsAlways(ctx, c.Step, jobsOf(c))
+		}
+		return nil, job.PutParts(ctx, c.Step, jobsOf(c))
+	case "results":
+		found, err := client.Results(ctx, c.Job)
+		results := []api.Payload{}
+		for _, one := range found {
+			results = append(results, one.Result)
+		}
+		return object{"results": results}, err
 	case "finish":
+		if job, ok := find[*coterie.Job](&running, c.Token); ok {
+			job.Result = c.Result
+		}
 		a, _ := find[attempt](&attempts, c.Token)
 		if c.Interrupted {
 			a.result <- a.ctx.Err()

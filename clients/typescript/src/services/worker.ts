@@ -9,6 +9,7 @@ import { now } from "../time.js";
 import { attemptError, type Attempts, type Outcome } from "./attempts.js";
 import { masked } from "./credentials.js";
 import { Deletes } from "./deletes.js";
+import { type PartOptions, Parts } from "./parts.js";
 import { type Handler, HANDOVER_DELAY, type ServiceLoop } from "./service.js";
 
 const WAIT_MS = 10_000;
@@ -44,6 +45,13 @@ export interface Job<Body = unknown> extends Held {
    * done if the handler still returns, and cancelled if it throws.
    */
   readonly cancelRequested: boolean;
+  /**
+   * Add a part for each body. The parts start when the handler has returned, and the job is done when they are.
+   *
+   * This waits through outages, until `signal` is aborted. After an error, some of the parts may be missing. The
+   * attempt then fails even if the handler returns, and no part starts.
+   */
+  putParts(tube: string, bodies: readonly unknown[], options?: PartOptions): Promise<void>;
 }
 
 /** Reserve jobs whenever there is free capacity, and call the handler with each. */
@@ -120,7 +128,8 @@ export async function work<Body>(
     let outcome: Outcome = { is: "postponed" };
     if (lease) {
       const hold = new Hold(lease, subject, [token]);
-      const job = hold.expose({
+      let parts: Parts | undefined;
+      const job: Job<Body> = hold.expose({
         id,
         tube,
         name,
@@ -135,10 +144,18 @@ export async function work<Body>(
         get cancelRequested() {
           return cancel.aborted;
         },
+        putParts: (...args: Parameters<Job["putParts"]>) =>
+          (parts ??= new Parts(connection, id, hold)).put(...args),
       });
+      const handleWithParts = async () => {
+        const result = await handler(job);
+        // A call that the handler has not awaited can be followed by another one.
+        for (let added; added !== parts?.added;) await (added = parts?.added);
+        return result;
+      };
       const ended = new Scope();
       onAbort(lease.ended, () => void (ended.aborted || renewAfterLoss(reservation, ended, cancel)));
-      outcome = await attempts.run(loop, hold, handler, job, { cancel });
+      outcome = await attempts.run(loop, hold, handleWithParts, job, { cancel });
       ended.abort();
       // The release of a cancelled job ignores its delay, and would free its group at once. So let it expire.
       if (outcome.is === "running" && cancel.aborted) return lease.lose("the client is closed");

@@ -1,12 +1,15 @@
-"""`coterie explain`: why a session waits."""
+"""`coterie explain`: why a session or a job waits."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
+
+import click
 
 from coterie.api.schema.durations import roughly
 from coterie.cli.support.rendering import cell, cell_of, heading_of, styled, table
-from coterie.cli.support.verbs import SESSIONS, CliParameter, Verb, command_alone, option
+from coterie.cli.support.verbs import SESSIONS, CliParameter, Verb, command_alone, option, part
 from coterie.client.rpc import operations
 
 _COLUMNS = ("session", "token", "position", "since_ms_ago", "session_expires_in_ms")
@@ -53,15 +56,39 @@ def _state(want: dict[str, Any]) -> str:
     return f"would be at position {want['position']}"
 
 
+def _render_job(response: dict[str, Any]) -> str:
+    text = cell(response["text"], 1_000)
+    if response["part"] is not None:
+        text = f"job {response['job']} waits for its parts: {text}"
+    return f"{styled(text, bold=True)}\n  {cell(response['advice'], 1_000)}"
+
+
+def _for_subject(verb: Verb, values: dict[str, Any]) -> Verb:
+    """Return the verb for a session or for a job."""
+    if values["job"] is None:
+        if values["session"] is None:
+            raise click.UsageError("name a SESSION, or a job with --job")
+        return verb
+    if values["want"] is not None:
+        raise click.UsageError("--want is for a session; leave it out with --job")
+    return replace(
+        verb,
+        operation=operations.explain_job,
+        parameters=(part("job"),),
+        render=_render_job,
+        view=None,
+        id_field="part",
+    )
+
+
 VERB = Verb(
     name="explain",
-    summary="Explain why a session waits: the holders, the waiters ahead, and deadlocks.",
+    summary="Explain why a session or a job waits: holders, waiters ahead, deadlocks, or parts.",
     operation=operations.explain_wait,
     parameters=(
         CliParameter(
             name="session",
             location="query",
-            is_required=True,
             environ="COTERIE_SESSION",
             completion=SESSIONS,
         ),
@@ -71,7 +98,14 @@ VERB = Verb(
             location="query",
             metavar="PATH",
         ),
+        option(
+            "job",
+            "Explain this job instead: what it waits for, or which of its parts holds it up.",
+            kind="job",
+            metavar="JOB",
+        ),
     ),
+    variant=_for_subject,
     render=render,
     view=lambda response: response["wants"],
     id_field="want",
@@ -80,6 +114,7 @@ VERB = Verb(
     examples=(
         "coterie explain $COTERIE_SESSION",
         "coterie explain $COTERIE_SESSION --want /locks/orders",
+        "coterie explain --job $(coterie jobs put reports monthly -o name)",
     ),
 )
 command = command_alone(VERB)

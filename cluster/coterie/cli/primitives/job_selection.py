@@ -115,10 +115,14 @@ def _row(job: FieldValues) -> FieldValues:
     state, error = job["state"], job["last_error"]
     if state in {"delayed", "retrying"}:
         state += f" {'for' if state == 'delayed' else 'in'} {roughly(job['time_left_ms'])}"
+    elif state == "reserved" and (parts := job.get("parts")):
+        state = f"waiting for parts, {parts['done']:,} of {parts['total']:,}"
     elif state == "reserved" and job["worker"]:
         state += f" by {job['worker']}"
     elif job["blocked_by"]:
         state += f", blocked by {job['blocked_by']}"
+    if job.get("parent"):
+        state += f", part of {job['parent']}"
     if job["suspect"]:
         state += ", suspect"
     if job["cancel_requested"]:

@@ -12,6 +12,7 @@ import click
 
 from coterie.api.jobs import OPERATIONS, STATES
 from coterie.api.schema.operations import BODY_BYTES_LIMIT
+from coterie.cli.primitives import job_parts
 from coterie.cli.primitives.job_selection import FAILURES, LIST, PURGE, RETRY
 from coterie.cli.support import inputs
 from coterie.cli.support.completion import NameSource
@@ -144,6 +145,10 @@ def _note_running_job(_: BlockingClient, __: object, response: dict[str, Any]) -
     if response["state"] != "reserved":
         return ""
     job = response["job"]
+    if response["expires_in_ms"] is None:
+        if response["cancel_requested"]:
+            return f"Job {job} ends when its running parts have stopped. To wait for that, run: coterie jobs show {job} --wait 1m"
+        return f"Job {job} waits for its parts. To cancel it with them, add --running."
     if response["cancel_requested"]:
         return f"Job {job} runs until its worker has stopped it. To wait for that, run: coterie jobs show {job} --wait 1m"
     return f"A worker has job {job}. To ask that worker to stop, add --running."
@@ -191,14 +196,18 @@ GROUP = PrimitiveCommand(
                     help="Unique key: refused while the tube has a job with the same key.",
                 ),
                 *RETRY_OPTIONS,
+                *job_parts.OPTIONS,
             ),
+            variant=job_parts.as_parts,
             prepare=with_bodies,
             one_request_per="body",
             is_batched=True,
             details="Up to 100 jobs are put at once, all or none. The command ends at the first "
             "refusal; the jobs that it has printed are those of the first bodies.\n\n"
             "With --lines or --json, the input must be UTF-8, and a byte-order mark is dropped. --lines reads up to "
-            "256 MiB, and ignores blank lines at the end. Any other body keeps all its bytes.",
+            "256 MiB, and ignores blank lines at the end. Any other body keeps all its bytes.\n\n"
+            "With --part-of, the command prints how many parts the attempt has added. If it fails, some of the parts "
+            'may be missing, so do not delete the job; in a script of "coterie jobs work", exit with an error.',
             columns=_COLUMNS,
             id_field="job",
             examples=(
@@ -264,6 +273,8 @@ GROUP = PrimitiveCommand(
         ),
         FAILURES,
         LIST,
+        job_parts.PARTS,
+        job_parts.RESULTS,
         RETRY,
         PURGE,
         Verb(
@@ -357,7 +368,9 @@ GROUP = PrimitiveCommand(
                     kind="number",
                 ),
                 option(
-                    "result", "Result of the job; stored only if the job is kept.", kind="payload"
+                    "result",
+                    "Result of the job; stored only if the job is kept, or is a part.",
+                    kind="payload",
                 ),
                 option("json", "--result is a JSON value, not text.", kind="switch"),
             ),

@@ -4,6 +4,7 @@ import { button, field } from "../actions.js";
 import { PAGE_SIZE, Problem } from "../api.js";
 import { sessionLink } from "../sessions.js";
 import { count, duration, number, payload, sentence, shorten, time } from "../format.js";
+import { partsProgress, waitsForParts } from "../parts.js";
 import { changed, current, href } from "../route.js";
 import { findJobs, forgetSearch } from "../search.js";
 import {
@@ -49,6 +50,7 @@ const SUSPECTS =
   "The workers of a suspect have died several times, so a worker gets only a few suspects at a time.";
 const STOPPING =
   "The job stays reserved until its function has ended. It is then cancelled, or done if the function still succeeds.";
+const STOPPING_PARTS = "All its parts are cancelled. The workers of running parts are asked to stop.";
 
 const STATES = /** @type {const} */ ([
   "failed",
@@ -234,8 +236,7 @@ async function list(reader, selector, after) {
       ],
       Age: (job) => [duration(job.age_ms), small(`due ${time(job.due_at_ms)}`)],
       Attempts: (job) => amount(job.attempts),
-      "Last error": ({ last_error }) =>
-        last_error && [last_error.type, small(shorten(last_error.message, 120))],
+      "Last error": lastErrorOf,
       Actions: actionsOf,
     }) ??
       (!next && empty(`No ${after ? "more " : ""}${describe(selector)}.`)),
@@ -273,7 +274,7 @@ function argumentsOf({ name, body }, search = "") {
 }
 
 /** @type {Page} */
-export async function job(reader, { id = "" }) {
+export async function job(reader, { id = "", after }) {
   const job = await reader.get("/v1/jobs/{job}", { job: await findJobId(reader, id) });
   const { last_error: error, tube } = job;
   const group = { name: job.name ?? "", error: error?.type ?? "" };
@@ -292,7 +293,8 @@ export async function job(reader, { id = "" }) {
       ],
     ),
     job.suspect && notice("warning", `This job is a suspect. ${SUSPECTS}`),
-    job.cancel_requested && notice("warning", `The worker is asked to stop. ${STOPPING}`),
+    job.cancel_requested &&
+      notice("warning", waitsForParts(job) ? STOPPING_PARTS : `The worker is asked to stop. ${STOPPING}`),
     facts({
       State: stateOf(job),
       Attempts: [job.attempts, small(`${job.failures} failed, ${job.timeouts} timed out`)],
@@ -306,10 +308,43 @@ export async function job(reader, { id = "" }) {
       Schedule: job.schedule && link(job.schedule, "schedule", { name: job.schedule }),
     }),
     error && lastError(error, job.traceback),
+    job.parts && !hasEnded(job) && (await parts(reader, job.job, after)),
     job.result != null && section("Result", html`<pre class="card">${payload(job.result, 2)}</pre>`),
     section("Body", html`<pre class="card">${payload(job.body, 2)}</pre>`),
   ];
 }
+
+/**
+ * Return the section with the parts of a job that have started and not ended, and with the one that holds it up.
+ * @param {Reader} reader
+ * @param {number} job
+ * @param {string} [after]
+ */
+async function parts(reader, job, after) {
+  const [cause, { jobs, next }] = await Promise.all([
+    reader.get("/v1/jobs/{job}/explain", { job }),
+    reader.get("/v1/jobs/{job}/parts", { job, after, limit: PAGE_SIZE }),
+  ]);
+  const isHeldUp = ["failed", "paused", "no_worker", "retrying"].includes(cause.reason ?? "");
+  const show = cause.part && link(`Show #${cause.part}`, "job", { id: cause.part });
+  return section(
+    "Parts",
+    notice(isHeldUp ? "warning" : "info", sentence(cause.text), " ", show),
+    table(jobs, (part) => part.job, {
+      Part: (part) => link(`#${part.job}`, "job", { id: part.job }),
+      Tube: (part) => link(part.tube, "tube", { name: part.tube }),
+      State: (part) => stateOf({ ...part, parent: null }),
+      Arguments: (part) => [part.name && html`<div>${shorten(part.name, 60)}</div>`, argumentsOf(part)],
+      "Last error": lastErrorOf,
+    }),
+    pager(next),
+    hint("Finished parts, and those of later steps, are not listed."),
+  );
+}
+
+/** @param {Api.JobView} job */
+const lastErrorOf = ({ last_error }) =>
+  last_error && [last_error.type, small(shorten(last_error.message, 120))];
 
 /**
  * Return the retry settings of a tube or schedule, for `facts`.
@@ -327,9 +362,21 @@ export function retryFacts(retry) {
 export const cancelBadge = (isRequested) => isRequested && [" ", badge("cancel requested", "warning")];
 
 /** @param {Api.JobView} job */
-const stateOf = ({ state, cancel_requested, suspect, session, worker, time_left_ms, blocked_by }) => [
+const stateOf = ({
+  state,
+  cancel_requested,
+  suspect,
+  session,
+  worker,
+  time_left_ms,
+  blocked_by,
+  parts,
+  parent,
+}) => [
   badge(state, TONES[state]),
   cancelBadge(cancel_requested),
+  small(partsProgress({ state, parts })),
+  small(parent && ["part of ", link(`#${parent}`, "job", { id: parent })]),
   suspect && [" ", badge("suspect", "warning")],
   small(session ? ["by ", sessionLink(session)] : worker && `by ${worker}`),
   small(
@@ -343,7 +390,10 @@ const stateOf = ({ state, cancel_requested, suspect, session, worker, time_left_
 ];
 
 /** @param {Api.JobView} job */
-const canCancel = (job) => !job.cancel_requested && !["done", "cancelled"].includes(job.state);
+const hasEnded = (job) => ["done", "cancelled"].includes(job.state);
+
+/** @param {Api.JobView} job */
+const canCancel = (job) => !job.cancel_requested && !hasEnded(job);
 
 /** @param {Api.JobView} job */
 const canRetry = (job) => RETRIED_STATES.includes(job.state) || (job.suspect && job.state === "ready");
@@ -353,7 +403,7 @@ function actionsOf(job) {
   const buttons = [
     canRetry(job) && retry(job),
     canCancel(job) && cancel(job),
-    job.state === "reserved" && fail(job),
+    job.state === "reserved" && !waitsForParts(job) && fail(job),
   ];
   return buttons.some(Boolean) ? buttons : "";
 }
@@ -388,7 +438,9 @@ function retry(job) {
   return button({
     label: isDelayed ? "Run now" : "Retry",
     question: `${isDelayed ? "Run" : "Retry"} job #${job.job} now?`,
-    effect: `It becomes ready, and the next worker of “${job.tube}” can reserve it.`,
+    effect: job.parts
+      ? "Its failed parts are retried, and it continues. Finished parts do not run again."
+      : `It becomes ready, and the next worker of “${job.tube}” can reserve it.`,
     needs: [`use jobs/${job.tube}`],
     async run(send) {
       const { failures } = await sendForEach(send, [job], retrying);
@@ -449,18 +501,20 @@ const resume = (tube) =>
   });
 
 /** @param {Api.JobView} job */
-const cancel = ({ job, tube, state }) =>
+const cancel = ({ job, tube, state, parts }) =>
   button({
     label: "Cancel job",
     question: `Cancel job #${job}?`,
-    effect:
-      state === "reserved"
+    effect: parts
+      ? `${STOPPING_PARTS} This cannot be undone.`
+      : state === "reserved"
         ? `Its worker is asked to stop. ${STOPPING} This cannot be undone.`
         : `It is deleted from “${tube}” and will not run. If a worker takes it first, that worker is asked to stop. This cannot be undone.`,
     needs: [`use jobs/${tube}`],
     isDangerous: true,
     async run(send) {
       const { cancelled, cancel_requested } = await send("DELETE /v1/jobs/{job}", { job, running: "true" });
+      if (cancel_requested && parts) return `Job #${job} and its parts are being cancelled.`;
       if (cancel_requested) return `The worker of job #${job} was asked to stop.`;
       if (!cancelled) throw new Problem(409, "the job was not cancelled, because it is already gone");
       leave(tube);
