@@ -79,6 +79,7 @@ ROUTES: Final[Mapping[str, Route]] = {
     "job.fail": Route("POST", "jobs/{job}/fail"),
     "job.retry": Route("POST", "tubes/{key}/retry"),
     "job.delete": Route("POST", "jobs/{job}/delete"),
+    "job.parts": Route("POST", "jobs/{job}/parts"),
     "job.cancel": Route("DELETE", "jobs/{job}"),
     "job.read": _read("jobs/{job}"),
     "schedule.set": Route("PUT", "schedules/{key}"),

@@ -21,7 +21,15 @@ from aiohttp import web
 from playwright.async_api import Error, Locator, Page, Route, expect
 
 from coterie.api.failures import Failure
-from coterie.api.jobs import FailJob, PutJob, ReleaseJob, ReserveJob, ReserveJobs, SetTube
+from coterie.api.jobs import (
+    DeleteJob,
+    FailJob,
+    PutJob,
+    ReleaseJob,
+    ReserveJob,
+    ReserveJobs,
+    SetTube,
+)
 from coterie.api.locks import AcquireLocks
 from coterie.client.rpc.requests import Request
 from coterie.gateway.credentials.principals import Principals, root_token
@@ -32,6 +40,8 @@ from tests.dashboard import tools
 from tests.dashboard.shop import PAGES, TRACEBACK, WEBHOOK_BODY, Shop, sign_in, visit
 from tests.dashboard.traffic import pass_time
 from tests.gateway.conftest import Api, MakeApi
+from tests.gateway.routes.test_job_parts import reserve as reserve_one
+from tests.gateway.routes.test_job_parts import start as start_flow
 from tests.polling import until
 
 PHONE = {"width": 360, "height": 720}
@@ -269,6 +279,28 @@ async def test_cancel_a_running_job(shop: Shop, page: Page) -> None:
     ):
         await visit(page, address, heading)
         await expect(main.locator(".badge", has_text="cancel requested")).to_have_count(1)
+
+
+async def test_a_job_with_parts(api: Api, page: Page) -> None:
+    main = page.get_by_role("main")
+    job = start_flow(api.node, count=4_999, name="resize")
+    for _ in range(412):
+        api.node.carry_out(DeleteJob(*reserve_one(api.node, "pics")))
+    part, token = reserve_one(api.node, "pics")
+    api.node.carry_out(FailJob(part, token))
+    await page.goto(_url(api))
+    await visit(page, "tube?name=albums", "albums")
+    await expect(_row(page, f"#{job}")).to_contain_text("waiting for parts, 412 of 5,000, 1 failed")
+    await expect(_row(page, f"#{job}").locator(".meter")).to_be_visible()
+    await main.get_by_role("link", name=f"#{job}").click()
+    await expect(main.locator(".notice")).to_contain_text(
+        f'Part {part} ("resize") in tube "pics" was given up'
+    )
+    await _check_accessibility(page)
+    await main.get_by_role("link", name=f"Show #{part}").click()
+    await expect(main).to_contain_text(f"part of #{job}")
+    await main.get_by_role("link", name=f"#{job}").click()
+    await _act(main, "Cancel job", "and its parts are being cancelled")
 
 
 async def test_empty_lists_name_the_command_that_fills_them(api: Api, page: Page) -> None:

@@ -46,7 +46,7 @@ The checkers (created without arguments; tolerances are keyword arguments):
 | K4 | `semaphores`, `tickets`, `rooms` | `Capacity`, `Claims`, `Places` |
 | K5 | `order` | `Turns`, `Waiters` |
 | K6 | `sessions` | `Sessions` |
-| K7 | `jobs` | `Jobs` |
+| K7 | `jobs`, `flows` | `Jobs`, `Flows` |
 | K8 | `tasks` | `Tasks` |
 | K9 | `exactly_once` | `ExactlyOnce` |
 | K10 | `streams` | `Streams` |

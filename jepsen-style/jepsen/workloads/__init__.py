@@ -10,6 +10,7 @@ from jepsen.workloads.base import Workload
 from jepsen.workloads.exactly_once import ExactlyOnce
 from jepsen.workloads.fenced import Fenced, Unfenced
 from jepsen.workloads.fifos import Fifos
+from jepsen.workloads.flows import Flows
 from jepsen.workloads.jobs import Jobs
 from jepsen.workloads.libraries import Libraries
 from jepsen.workloads.locks import Locks, MultiLocks, SharedLocks
@@ -35,6 +36,7 @@ _SINGLE: Final[tuple[type[Workload], ...]] = (
     Fifos,
     Rooms,
     Jobs,
+    Flows,
     Tasks,
     Sessions,
     Watch,

@@ -180,7 +180,7 @@ class Jobs(Workload):
                     job=job["job"],
                     token=job["token"],
                 )
-            if reply.is_ok and not jobs and await _is_empty(client, tube):
+            if reply.is_ok and not jobs and await is_empty(client, tube):
                 return
 
 
@@ -193,7 +193,8 @@ async def list_jobs(client: Client, tube: str, retry_s: float = 0.0) -> None:
     await client.pages("job.list", tube, asks, "jobs", retry_s=retry_s)
 
 
-async def _is_empty(client: Client, tube: str) -> bool:
+async def is_empty(client: Client, tube: str) -> bool:
+    """Return whether a tube has no unfinished job. This read is not recorded."""
     node = client.pick()
     ask = Ask("GET", f"/v1/tubes/{_quoted(tube)}", is_read=True)
     reply = await client.links.send(client.slot, node, ask)

@@ -20,8 +20,11 @@ from coterie.machine import batch
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.primitives.fifos.fifos import Fifos
+from coterie.machine.primitives.jobs import flows
 from coterie.machine.primitives.jobs.finished import FinishedJobs
+from coterie.machine.primitives.jobs.flows import Flow
 from coterie.machine.primitives.jobs.jobs import Jobs
+from coterie.machine.primitives.jobs.parts import Parts
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import Groups, Job, Reservation, Tube
 from coterie.machine.primitives.locks import locks as locks_module
@@ -259,6 +262,27 @@ def _any_job_token() -> Off:
         return refusal if job is None or job.reservation is None else None
 
     return replaced(Jobs, _check_token=lax)
+
+
+def _step_early() -> Off:
+    """A step ends while one of its parts is still in progress, unless it is the last step."""
+
+    def is_busy(flow: Flow) -> bool:
+        return flow.failed + bool(flow.batches and not flow.failed) < flow.parts.size
+
+    return replaced(Flow, is_busy=property(is_busy))
+
+
+def _part_started_twice() -> Off:
+    """The last part of each request becomes two jobs."""
+    start = Parts._start_part
+
+    def twice(self: Parts, flow: Flow, batch: flows.Batch) -> None:
+        if batch.started == len(batch.jobs) - 1:
+            start(self, flow, replace(batch, jobs=batch.jobs * 2))
+        start(self, flow, batch)
+
+    return replaced(Parts, _start_part=twice)
 
 
 def _reserved_cancelled() -> Off:
@@ -751,6 +775,22 @@ PLANTS: Final = (
         Simulated(
             frozenset({"a requested cancel takes effect"}), "mixed", "jobs", seconds=_SECONDS
         ),
+    ),
+    Plant(
+        "flows-early",
+        "the next step does not wait for the last part",
+        "jobs",
+        _step_early,
+        Simulated(frozenset({"no step early"}), "mixed", "flows", seconds=_SECONDS),
+        Real(frozenset({"K7 flows"}), "flows", "none", 8.0),
+    ),
+    Plant(
+        "flows-twice",
+        "the last part of a step starts twice",
+        "jobs",
+        _part_started_twice,
+        Simulated(frozenset({"a step starts once"}), "mixed", "flows", seconds=_SECONDS),
+        Real(frozenset({"K7 flows"}), "flows", "none", 8.0),
     ),
     Plant(
         "jobs-early",

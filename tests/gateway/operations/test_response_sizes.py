@@ -60,7 +60,8 @@ def has_payload(kind: Any) -> bool:
 
 
 def test_all_lists_with_payloads_are_tested() -> None:
-    assert LISTS.keys() == {
+    # `test_job_parts.py` has the list of parts.
+    assert {*LISTS, "GET /v1/jobs/{job}/parts"} == {
         one.call
         for one in OPERATIONS
         if any(query.name == "limit" for query in one.query) and has_payload(one.response)

@@ -446,6 +446,8 @@ async def test_show_a_job(any_api: Api) -> None:
         "manual_retries": 0,
         "suspect": False,
         "cancel_requested": False,
+        "parts": None,
+        "parent": None,
         "session": session,
         "reserved_for_ms": 500,
         "started_at_ms": ANY,
@@ -461,7 +463,7 @@ async def test_show_and_list_tubes(any_api: Api) -> None:
     seen = (await any_api.get("/v1/tubes/b")).body
     assert seen == {
         "tube": "b",
-        **dict.fromkeys(("retrying", "done", "cancelled", "suspects"), 0),
+        **dict.fromkeys(("retrying", "done", "cancelled", "suspects", "waiting_for_parts"), 0),
         "failing": False,
         "failed_blocks_group": True,
         "oldest_ready_ms": 0,

@@ -16,7 +16,7 @@ from coterie.version import __version__
 from jepsen.progress import until
 from jepsen.tools import go_programs, node_programs
 from tests.cli.running import ROOT
-from tests.integration.cluster import NAMES, Cluster, started
+from tests.integration.cluster import NAMES, Cluster, Reply, started
 from tests.integration.releases.programs import (
     APP_WORKER,
     DJANGO_WORKER,
@@ -120,6 +120,45 @@ class Users:
             assert ([line async for line in printed], await worker.wait()) == ([], 0)
 
 
+DOUBLING_WORKER = """
+import coterie, sys
+with coterie.Client(sys.argv[1]) as client:
+    client.worker("doubles", handle=lambda job: 2 * job.body).run()
+"""
+
+
+async def add_parts(cluster: Cluster, held: dict, tube: str, step: int) -> Reply:
+    body = {"token": held["token"], "tube": tube, "step": step, "jobs": [{"body": 21}]}
+    return await cluster.ask("n1", "POST", f"/v1/jobs/{held['job']}/parts", body)
+
+
+async def run_flow(cluster: Cluster, held: dict, drivers: dict[str, list[str]], old: Path) -> None:
+    """Let each SDK of the release run one step of a flow. The last part returns a result."""
+    names = [name for name in drivers if name.startswith("old-")]
+    for step, tube in enumerate([*(f"parts-{name}" for name in names), "doubles"]):
+        assert (await add_parts(cluster, held, tube, step)).status == 200
+    await cluster.ask("n1", "POST", f"/v1/jobs/{held['job']}/delete", {"token": held["token"]})
+    for name in names:
+        driver = await Driver.start(drivers[name], print)
+        try:
+            await driver.reply(driver.send({"do": "connect", "endpoints": cluster.endpoints}))
+            driver.send({"do": "work", "tube": f"parts-{name}", "concurrency": 1})
+            part = await driver.take({"event": "started"})
+            await driver.reply(driver.send({"do": "finish", "token": part["token"]}))
+            assert (await cluster.get("n1", f"/v1/jobs/{part['job']}?wait=1m")).status == 404
+        finally:
+            driver.signal(signal.SIGKILL)
+            await driver.exit()
+    words = "env", f"PYTHONPATH={old}", sys.executable, "-c", DOUBLING_WORKER
+    worker = await asyncio.create_subprocess_exec(*words, ",".join(cluster.endpoints))
+    try:
+        flow = (await cluster.get("n1", f"/v1/jobs/{held['job']}?wait=1m")).body
+    finally:
+        worker.kill()
+        await worker.wait()
+    assert (flow["state"], flow["result"], flow["parts"]["done"]) == ("done", 42, 4)
+
+
 @pytest.mark.alone
 @pytest.mark.parametrize("release", EARLIER)
 async def test_forward_back_forward_and_finish(release: str, tmp_path: Path) -> None:
@@ -156,7 +195,13 @@ async def test_forward_back_forward_and_finish(release: str, tmp_path: Path) -> 
             for source in None, old, None:
                 await install(source)
             assert "coterie upgrade finish" in (await cluster.run("status"))[1]
+            await cluster.ask(
+                "n1", "POST", "/v1/tubes/flows/jobs", {"body": 0, "ttr": "1h", "keep": "1h"}
+            )
+            [held] = (await cluster.ask("n1", "POST", "/v1/tubes/flows/reserve", {})).body["jobs"]
+            assert (await add_parts(cluster, held, "doubles", 0)).code == "upgrade_not_finished"
             await cluster.succeeds("upgrade", "finish")
+            await run_flow(cluster, held, drivers, old)
             await users.each_continues()
             await cluster.kill(leader := await cluster.leader())
             await users.each_continues()

@@ -15,7 +15,7 @@ from coterie.cli.primitives.job_selection import LIST
 from coterie.cli.support.rendering import user_text
 from coterie.cli.support.verbs import LIMIT, FieldValues, Verb, option, part, payload
 from coterie.client.rpc import operations
-from coterie.client.rpc.puts import in_requests
+from coterie.client.rpc.batches import in_requests
 from coterie.client.rpc.requests import Request
 
 if TYPE_CHECKING:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from dataclasses import replace as changed
 from itertools import pairwise
 from typing import Any
 
@@ -16,6 +17,7 @@ from msgspec.structs import replace
 from coterie.api.failures import Failure
 from coterie.api.indirect import Undo
 from coterie.api.jobs import (
+    STATES,
     CancelJob,
     CancelKey,
     Cancelled,
@@ -65,6 +67,7 @@ from coterie.machine.machine import Machine
 from jepsen.simulation.checker import Checker, Complain, Entry, views_of
 from jepsen.simulation.clients import Client, Part, Pause, Script, Session, Workload
 from jepsen.simulation.network import MS
+from jepsen.simulation.workloads.flows import TUBES as FLOW_TUBES
 
 TUBES = ("letters", "pictures")
 _PURGED_STATES: tuple[JobState | None, ...] = (None, "ready", "reserved", "retrying", "failed")
@@ -261,9 +264,26 @@ class JobChecker(Checker):
         self._most_suspects = 0
         # By session.
         self._kept: dict[str, dict[str, None]] = {}
+        self._of_flows: set[int] = set()
+
+    def _without_flows(self, entry: Entry) -> Entry:
+        """Leave out the jobs of the workload `flows`, which has its own checker."""
+        events = [event for event in entry.events if event.name not in FLOW_TUBES]
+        others = (event for event in entry.events if event.name in FLOW_TUBES)
+        self._of_flows.update(dict(event.more).get("job", 0) for event in others)
+
+        def is_own(command: Any, outcome: Any) -> bool:
+            tubes = getattr(command, "tubes", None) or [getattr(outcome, "tube", "")]
+            return (
+                tubes[0] not in FLOW_TUBES and getattr(command, "job", None) not in self._of_flows
+            )
+
+        fresh = [one for one in entry.fresh if is_own(one.command, one.outcome)]
+        return changed(entry, events=events, fresh=fresh)
 
     def applied(self, entry: Entry) -> None:
         """Process expired reservations and ended sessions, then the outcomes in order."""
+        entry = self._without_flows(entry)
         wall_ms = entry.machine.core.wall_ms
         for number, job in list(self._live.items()):
             if job.date_ms is not None and job.date_ms <= wall_ms:
@@ -546,15 +566,13 @@ class JobChecker(Checker):
     def _compare(self, index: int, machine: Machine) -> None:
         """Check that all jobs that have not ended exist, with the right holder."""
         totals = machine.jobs.views.totals()
-        if totals.jobs != len(self._live):
-            self.complain(
-                "jobs", f"after {index}: found {totals.jobs} jobs; expected {len(self._live)}"
-            )
+        others = [machine.jobs.views.view(name, 0) for name in FLOW_TUBES]
+        jobs = totals.jobs - sum(getattr(tube, state) for tube in others for state in STATES)
+        if jobs != len(self._live):
+            self.complain("jobs", f"after {index}: found {jobs} jobs; expected {len(self._live)}")
         held = sum(job.held is not None for job in self._live.values())
-        if totals.reserved != held:
-            self.complain(
-                "jobs", f"after {index}: found {totals.reserved} reserved jobs; expected {held}"
-            )
+        if (reserved := totals.reserved - sum(tube.reserved for tube in others)) != held:
+            self.complain("jobs", f"after {index}: found {reserved} reserved jobs; expected {held}")
         for session, kept in self._kept.items():
             for name in kept:
                 if name not in machine.jobs.store.tubes:
