@@ -223,7 +223,7 @@ bench: $(READY) programs ## compare with etcd and other systems (ARGS="--only lo
 
 .PHONY: chart
 chart: $(READY) programs ## measure the rows of the README's chart, and rewrite it and its tables
-	@$(BIN)/python -m benchmarks.run $(addprefix --only ,locks network operations workers failover)
+	@$(BIN)/python -m benchmarks.run $(addprefix --only ,locks network operations workers flows failover)
 	@$(BIN)/python -m benchmarks.publish
 
 MKDOCS := NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs

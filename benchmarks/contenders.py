@@ -279,6 +279,7 @@ class Coterie(Contender):
     """Three voters and any learners of `coterie serve`, with default settings and the front for beanstalkd."""
 
     name = "coterie"
+    voters = NODES
 
     def __init__(
         self,
@@ -297,7 +298,7 @@ class Coterie(Contender):
         """
         if checkout != REPOSITORY:
             self.name = OTHER_CHECKOUT
-        self.nodes = NODES + learners
+        self.nodes = self.voters + learners
         super().__init__(folder, rng, conditions)
         self.checkout = checkout.resolve()
         self._job_ports = processes.free_ports(self.nodes, rng)
@@ -322,7 +323,7 @@ class Coterie(Contender):
         }
 
     def command(self, number: int) -> Sequence[str]:
-        peers = ",".join(f"n{i}=127.0.0.1:{self.dialled_ports[i]}" for i in range(NODES))
+        peers = ",".join(f"n{i}=127.0.0.1:{self.dialled_ports[i]}" for i in range(self.voters))
         return (
             self.python(),
             *("-m", "coterie", "serve"),

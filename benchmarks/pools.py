@@ -28,6 +28,16 @@ POLL_S = 0.005
 STALL_TIMEOUT_S = 60.0
 
 
+def environment_of(contender: Contender, port: int, counter: int) -> dict[str, str]:
+    """Return the variables for the apps. `counter` is the descriptor of the file that counts their jobs."""
+    return {
+        **contender.environment(),
+        "BENCH_COUNTER": f"/proc/{os.getpid()}/fd/{counter}",
+        "COTERIE_ENDPOINTS": f"127.0.0.1:{port}",
+        "CELERY_BROKER_URL": f"redis://127.0.0.1:{port}",
+    }
+
+
 def run(contender: Contender, plan: Plan, body: str) -> Iterator[list[int]]:
     """Fill a queue and start a worker. Yield its process ids after the warm-up, and after the last job.
 
@@ -37,12 +47,7 @@ def run(contender: Contender, plan: Plan, body: str) -> Iterator[list[int]]:
     with ExitStack() as stack:
         counter = os.memfd_create("counter")
         stack.callback(os.close, counter)
-        environment = {
-            **contender.environment(),
-            "BENCH_COUNTER": f"/proc/{os.getpid()}/fd/{counter}",
-            "COTERIE_ENDPOINTS": f"127.0.0.1:{plan.port}",
-            "CELERY_BROKER_URL": f"redis://127.0.0.1:{plan.port}",
-        }
+        environment = environment_of(contender, plan.port, counter)
         jobs = (str(plan.concurrency), str(plan.warmup + plan.count), body)
         subprocess.run(
             [sys.executable, "-m", APPS[plan.client], *jobs],

@@ -6,21 +6,25 @@ A page marks each place for figures with `<!-- figures: NAME -->` and `<!-- end 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import click
 
 from benchmarks import chart, results
 from benchmarks.programs import REPOSITORY
-from benchmarks.results import Result
+from benchmarks.results import Ratio, Result
 
 PAGES = ("benchmarks/README.md", "docs/pages/sizing.md")
 CHART = "docs/pages/assets/benchmarks.svg"
-CHARTED = ("locks", "network", "operations", "workers", "failover")
+CHARTED = ("locks", "network", "operations", "workers", "flows", "failover")
 PUBLISHED = (*CHARTED, "secure", "others", "learners", "overload", "holders", "endurance")
 
 _PLACE = re.compile(r"(<!-- figures: (\w+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
+_ROW = re.compile(
+    r"^\| (.*?) \| (.*?) \|.* (\S+) \((\S+) to (\S+)\) \| (higher|lower) \|$", re.MULTILINE
+)
+_ORIGIN = re.compile(r"^.*, commit .*$", re.MULTILINE)
 
 
 def publish(saved: Mapping[str, Result], root: Path) -> None:
@@ -30,10 +34,6 @@ def publish(saved: Mapping[str, Result], root: Path) -> None:
             options = " ".join(result.variations)
             raise click.ClickException(f"{name} was measured with {options}; repeat it without")
     texts = {name: _text(result) for name, result in saved.items()}
-    if charted := [saved[name] for name in CHARTED if name in saved]:
-        ratios = [ratio for result in charted for ratio in result.ratios]
-        origins = list(dict.fromkeys(map(_origin, charted)))
-        (root / CHART).write_text(chart.draw(ratios, origins))
 
     def fill(place: re.Match[str]) -> str:
         start, name, end = place.groups()
@@ -41,6 +41,25 @@ def publish(saved: Mapping[str, Result], root: Path) -> None:
 
     for page in PAGES:
         (root / page).write_text(_PLACE.sub(fill, (root / page).read_text()))
+    places = {place[2]: place[0] for place in _PLACE.finditer((root / PAGES[0]).read_text())}
+    _draw([places[name] for name in CHARTED], root / CHART)
+
+
+def _draw(places: Sequence[str], file: Path) -> None:
+    """Draw the chart from the tables, so that it also keeps the rows of the benchmarks without a new result."""
+    ratios = [
+        Ratio(
+            title=title,
+            beside=beside,
+            lower_is_better=better == "lower",
+            ours=[float(low), float(middle), float(high)],
+            theirs=[1, 1, 1],
+        )
+        for place in places
+        for title, beside, middle, low, high, better in _ROW.findall(place)
+    ]
+    origins = dict.fromkeys(line for place in places for line in _ORIGIN.findall(place))
+    file.write_text(chart.draw(ratios, [*origins]))
 
 
 def _text(result: Result) -> str:

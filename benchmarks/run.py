@@ -19,6 +19,7 @@ from benchmarks import (
     endurance,
     failover,
     figures,
+    flows,
     learners,
     leases,
     machine,
@@ -44,6 +45,7 @@ from benchmarks.results import Ratio, Result
 SYSTEMS: dict[str, tuple[type[Contender], ...]] = {
     **dict.fromkeys(comparisons.ROWS, ()),
     "workers": (),
+    "flows": (),
     "learners": (),
     "idle": (Coterie, Etcd, ZooKeeper),
     "ttl": (Coterie,),
@@ -189,6 +191,9 @@ def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
             )
         )
         report.add("workers", workers.report(cells), cells, workers.ratios(cells))
+    if "flows" in names and _usable([workers.SyncedRedis], options):
+        times = list(flows.measure(folder, options.rounds, added))
+        report.add("flows", flows.report(times), times, flows.ratios(times))
     if "learners" in names:
         rounds = runner.measure(learners.RUNS.values())
         report.add("learners", learners.report(rounds), _by_title(rounds))

@@ -1,7 +1,8 @@
-"""The functions of both apps. The size of a file in memory is the number of jobs that have started."""
+"""The functions of all apps. The size of a file in memory is the number of jobs that have started."""
 
 import os
 import time
+from collections.abc import Callable
 
 _COUNTER = os.open(os.environ["BENCH_COUNTER"], os.O_WRONLY | os.O_APPEND)
 
@@ -16,3 +17,20 @@ def wait(jobs: int) -> None:
     count("")
     while os.fstat(_COUNTER).st_size < jobs:
         time.sleep(0.01)
+
+
+def check(results: list[int], size: int) -> None:
+    """Count the final job of a flow, if it has got the result of each part."""
+    if results == list(range(size)):
+        count("")
+
+
+def print_time(put: Callable[[int], object], size: int) -> None:
+    """Put a flow, and print the seconds until its final job has counted itself."""
+    before, began = os.fstat(_COUNTER).st_size, time.perf_counter()
+    put(size)
+    while os.fstat(_COUNTER).st_size == before:
+        if time.perf_counter() - began > 60 + size / 20:
+            raise TimeoutError("the flow has not ended; see the log of the worker")
+        time.sleep(0.005)
+    print(time.perf_counter() - began)
