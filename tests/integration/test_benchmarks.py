@@ -248,9 +248,13 @@ def test_results_of_separate_runs_are_published_together(tmp_path: Path) -> None
     assert "| 50.0 | 0.50 (0.50 to 0.50) |" in sizing
     assert "| lock cycle | 4 learners | 20,000 | 10,000 | 50 |" in sizing
     charted = [row for name in publish.CHARTED for row in ROWS.get(name, ())]
-    groups = ET.parse(tmp_path / publish.CHART).findall("{*}g")
+    chart = ET.parse(tmp_path / publish.CHART)
+    groups = [one for one in chart.findall("{*}g") if "2.5" in "".join(one.itertext())]
     assert sorted(group.get("class") for group in groups) == sorted(
         "ahead" if row.field.startswith("per_") else "behind" for row in charted
+    )
+    assert "Celery, synced Redis" in "".join(chart.getroot().itertext()), (
+        "a row without a result is lost"
     )
 
 

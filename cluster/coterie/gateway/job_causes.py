@@ -72,7 +72,7 @@ def _reason(store: JobStore, job: Job) -> WaitReason:
         return "group"
     if tube.throttle is not None:
         return "rate"
-    return "queued" if tube.waiters or next(tube.running(), None) else "no_worker"
+    return "queued" if tube.waiters or any(tube.running()) else "no_worker"
 
 
 def _texts(job: Job, reason: WaitReason, now_ms: int) -> tuple[str, str]:

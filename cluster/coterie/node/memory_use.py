@@ -106,7 +106,7 @@ def why_full(machine: Machine, quota: int, *, names_tubes: bool) -> str:
 def _largest_tubes(machine: Machine) -> list[TubeMemory]:
     tubes = nlargest(LARGEST_MAX, machine.jobs.store.tubes.values(), attrgetter("job_bytes"))
     return [
-        TubeMemory(tube.name, tube.job_bytes, bool(tube.waiters or next(tube.running(), None)))
+        TubeMemory(tube.name, tube.job_bytes, bool(tube.waiters) or any(tube.running()))
         for tube in tubes
         if tube.job_bytes
     ]
