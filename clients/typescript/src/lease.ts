@@ -1,12 +1,11 @@
-import { isProblem, LostError, messageOf } from "./errors.js";
+import type { ProblemDocument } from "./api.js";
+import { isProblem, LostError, messageOf, ProblemError } from "./errors.js";
 import type { Operation } from "./operations.js";
 import type { Renewed } from "./platform/types.js";
 import type { Connection } from "./rpc/connection.js";
 import { onAbort, Scope } from "./signals.js";
 import { after, CLOCK_CHECK_MS, now } from "./time.js";
-
-/** For how long a lease is renewed by default while the event loop is blocked. */
-export const STANDBY_MS = 300_000;
+import { renewals } from "./turns.js";
 
 let lastId = 0;
 
@@ -25,8 +24,8 @@ export interface LeaseOptions {
   /** When the request that has created the lease was sent. */
   sentAt: number;
   marginMaxMs?: number;
-  /** For how long a thread renews it while the event loop is blocked; see `StandbyLease.limitMs`. */
-  standbyMs: number;
+  /** For how long a thread renews it while the event loop is blocked: 0, or a `StandbyLease.limitMs`. */
+  standbyMs?: number;
   renewal: () => Operation<Renewed>;
   onRenewed?(body: Renewed): void;
   onError?(error: unknown): void;
@@ -108,7 +107,10 @@ export class Lease {
     this.#connection.standby?.collect();
     if (!this.isHeld()) return;
     this.#checkedAt = now();
-    if (!this.#isRenewing && (this.#isRenewalDue || now() >= this.#renewAt)) void this.#renew();
+    if (!this.#isRenewing && (this.#isRenewalDue || now() >= this.#renewAt)) {
+      const renewal = this.#renew().finally(() => renewals.delete(renewal));
+      renewals.add(renewal);
+    }
     this.#setTimer();
   }
 
@@ -116,7 +118,9 @@ export class Lease {
     const { renewal, standbyMs: limitMs } = this.#options;
     if (limitMs === 0 || this.ended.aborted) return;
     const onRenewed = (body: Renewed, sentAt: number) => this.#renewed(body, sentAt);
-    this.#connection.standby?.set(this.#id, { renewal, intervalMs: this.#intervalMs, limitMs, onRenewed });
+    const onRevoked = (problem: ProblemDocument) => this.#options.onError?.(new ProblemError(problem));
+    const lease = { renewal, intervalMs: this.#intervalMs, limitMs, onRenewed, onRevoked };
+    this.#connection.standby?.set(this.#id, lease);
   }
 
   #setTimer(): void {

@@ -1,6 +1,6 @@
 import type { RevokedGrant, SessionOpened } from "./api.js";
 import { ClosedError, isProblem, isRefusal, messageOf } from "./errors.js";
-import { hasEnded, Hold, Lease, STANDBY_MS } from "./lease.js";
+import { hasEnded, Hold, Lease } from "./lease.js";
 import { type Operation, operation } from "./operations.js";
 import type { Connection } from "./rpc/connection.js";
 import type { Push } from "./rpc/transport.js";
@@ -40,12 +40,7 @@ export class SessionState {
     connection: Connection,
     options: Omit<SessionOptions, "signal"> & { signal?: Signal; standbyMs?: number },
   ): Promise<SessionState> {
-    const {
-      ttlMs = 10_000,
-      name = connection.platform.processName,
-      signal,
-      standbyMs = STANDBY_MS,
-    } = options;
+    const { ttlMs = 10_000, name = connection.platform.processName, signal, standbyMs } = options;
     const opening = operation("openSession", { ttl: toDuration(ttlMs), name });
     for (const until = now() + connection.timeoutMs; ;) {
       // Each attempt opens another session. One whose response is lost holds nothing, and expires.
@@ -61,7 +56,7 @@ export class SessionState {
     readonly connection: Connection,
     { id, session, ttl_ms: ttlMs }: SessionOpened,
     sentAt: number,
-    standbyMs: number,
+    standbyMs?: number,
   ) {
     this.id = id;
     this.secret = session;

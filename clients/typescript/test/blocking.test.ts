@@ -1,6 +1,7 @@
 /** Programs that block their event loop. These tests use the cluster of the environment variables. */
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { format } from "node:util";
@@ -71,6 +72,31 @@ test("twenty handlers that block keep their locks", async () => {
       assert.ok(lock.token > 0);
     }),
   );
+});
+
+test("timers and stops get their turn between handlers that block at once", async () => {
+  await using client = new Client(patient);
+  await client.putMany("blocking-stop", HANDLERS);
+  let runs = 0;
+  function handle(): void {
+    if (++runs === 1) void setTimeout(1).then(() => worker.stop());
+    block(200);
+  }
+  const worker = client.worker("blocking-stop", handle, { concurrency: 20 });
+  await worker.done;
+  assert.equal(runs, 1);
+});
+
+test("the revocation of one lock during a block leaves the other locks", async () => {
+  await using client = new Client(patient);
+  const [revoked, kept] = [await client.lock("blocking-revoked"), await client.lock("blocking-kept")];
+  const revoke = `const client = new (require("@coterie/client").Client)();
+    client.call("revokeLock", { name: "blocking-revoked", reason: "deploy" }).then(() => client.close())`;
+  execFileSync(process.execPath, ["-e", revoke]);
+  block(2 * LEASE_MS);
+  assert.throws(() => revoked.token, /was revoked \(deploy\)/);
+  await kept.release();
+  await assert.rejects(revoked.release(), /was revoked/);
 });
 
 test("a runner keeps its tasks while its handlers block", async () => {

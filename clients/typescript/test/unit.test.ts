@@ -110,7 +110,6 @@ for (const noticedBy of ["token", "signal"]) {
       subject: "session a",
       ttlMs: 600_000,
       sentAt: now(),
-      standbyMs: 0,
       renewal: () => operation("renewSession", { id: "a", session: "b" }),
     });
     const lock = new Hold(lease, "lock a", [1]).expose({});

@@ -3,7 +3,7 @@
  * the source of a function intact.
  */
 export const STANDBY_THREAD = `
-const { receiveMessageOnPort, workerData: { port, counters, blockedMs } } = require("node:worker_threads");
+const { receiveMessageOnPort, workerData: { port, counters, blockedMs, defaultLimitMs } } = require("node:worker_threads");
 const modules = { "http:": require("node:http"), "https:": require("node:https") };
 const agentOf = (protocol) => new modules[protocol].Agent({ keepAlive: true, maxSockets: 32 });
 const agents = { "http:": agentOf("http:"), "https:": agentOf("https:") };
@@ -40,6 +40,11 @@ function renew(lease) {
   };
   const request = modules[protocol].request(url, options, (response) =>
     require("node:stream/consumers").json(response).then((body) => {
+      if (body?.code === "revoked") {
+        // The other grants stay only if the renewals name these. The main thread gets this report before their results.
+        port.postMessage({ id, body, sent });
+        lease.order.body = naming(body.grants, JSON.parse(lease.order.body));
+      }
       if (response.statusCode !== 200 || !body?.expires_in_ms) return failed();
       lease.route = index;
       port.postMessage({ id, body, sent });
@@ -51,6 +56,11 @@ function renew(lease) {
 
 function ignore() {}
 
+function naming(grants, renewal) {
+  const revoked = new Set([...(renewal.revoked ?? []), ...grants.map(({ hold }) => hold)]);
+  return JSON.stringify({ ...renewal, revoked: [...revoked] });
+}
+
 setInterval(() => {
   const at = performance.now();
   for (let received; (received = receiveMessageOnPort(port)); ) {
@@ -61,6 +71,10 @@ setInterval(() => {
   }
   const stuckMs = sinceProgress();
   if (sinceTurn() < blockedMs) return;
-  for (const lease of leases.values()) if (at >= lease.dueAt && stuckMs < lease.order.limitMs) renew(lease);
+  let longestMs = defaultLimitMs;
+  for (const { order } of leases.values()) longestMs = Math.max(longestMs, order.limitMs ?? 0);
+  for (const lease of leases.values()) {
+    if (at >= lease.dueAt && stuckMs < (lease.order.limitMs ?? longestMs)) renew(lease);
+  }
 }, 50);
 `;

@@ -7,6 +7,7 @@
 
 import { setTimeout } from "node:timers";
 import { MessageChannel, type MessagePort, receiveMessageOnPort, Worker } from "node:worker_threads";
+import type { ProblemDocument } from "../api.js";
 import { CLOCK_CHECK_MS, now } from "../time.js";
 import { routeTo } from "./addresses.js";
 import { STANDBY_THREAD } from "./standby-thread.js";
@@ -14,15 +15,16 @@ import type { ConnectionOptions, Renewed, Standby, StandbyClient, StandbyLease }
 
 /** Each lease reports a turn of the event loop more often. */
 const BLOCKED_MS = CLOCK_CHECK_MS + 50;
+const DEFAULT_LIMIT_MS = 300_000;
 /** The thread ends after this time without a lease. */
 const IDLE_MS = 10_000;
 /** The positions of the counters that the thread watches. */
 const [TURNS, PROGRESS] = [0, 1];
 
-/** A renewal that has succeeded. `now()` of this thread has no meaning in the other one. */
+/** A renewal that has succeeded, or was refused because of a revocation. `now()` of this thread has no meaning in the other one. */
 interface Report {
   id: number;
-  body: Renewed;
+  body: Renewed | ProblemDocument;
   sent: { wallMs: number; monotonicNs: bigint };
 }
 
@@ -39,7 +41,12 @@ class Thread {
   constructor(onError: (error: unknown) => void) {
     const { port1, port2: port } = new MessageChannel();
     this.port = port1;
-    const workerData = { port, counters: this.counters, blockedMs: BLOCKED_MS };
+    const workerData = {
+      port,
+      counters: this.counters,
+      blockedMs: BLOCKED_MS,
+      defaultLimitMs: DEFAULT_LIMIT_MS,
+    };
     try {
       // Without the options of the process, which may preload loaders and tracers.
       const options = { eval: true, execArgv: [], env: {}, workerData, transferList: [port] };
@@ -62,7 +69,9 @@ class Thread {
       const { id, body, sent } = received.message as Report;
       const monotonicMs = Number(process.hrtime.bigint() - sent.monotonicNs) / 1e6;
       // Only the wall clock counts the time in which the machine slept.
-      this.leases.get(id)?.onRenewed(body, now() - Math.max(monotonicMs, Date.now() - sent.wallMs));
+      const sentAt = now() - Math.max(monotonicMs, Date.now() - sent.wallMs);
+      if ("code" in body) this.leases.get(id)?.onRevoked(body);
+      else this.leases.get(id)?.onRenewed(body, sentAt);
     }
   }
 

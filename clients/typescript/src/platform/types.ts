@@ -1,3 +1,5 @@
+import type { ProblemDocument } from "../api.js";
+
 /** How to reach a cluster. In Node.js, the defaults come from the same variables as in the Python SDK. */
 export interface ConnectionOptions {
   /**
@@ -60,9 +62,14 @@ export interface StandbyLease {
   renewal(): { call: string; body?: string };
   /** The time between renewals. */
   intervalMs: number;
-  /** A program that hangs must fail over, so the renewals end after this time without progress. */
-  limitMs: number;
+  /**
+   * A program that hangs must fail over, so the renewals end after this time without progress. The default is five
+   * minutes, or the longest limit of another lease, because a handler with that limit may hold a lock.
+   */
+  limitMs?: number;
   onRenewed(body: Renewed, sentAt: number): void;
+  /** Called before any renewal that has named the revoked grants. */
+  onRevoked(problem: ProblemDocument): void;
 }
 
 export interface StandbyClient {

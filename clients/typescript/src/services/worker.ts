@@ -6,6 +6,7 @@ import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
 import { poll } from "../rpc/waits.js";
 import { abortable, onAbort, Scope, settled, sleep } from "../signals.js";
 import { now } from "../time.js";
+import { ownTurn } from "../turns.js";
 import { attemptError, type Attempts, type Outcome } from "./attempts.js";
 import { masked } from "./credentials.js";
 import { Deletes } from "./deletes.js";
@@ -138,6 +139,7 @@ export async function work<Body>(
       });
       const ended = new Scope();
       onAbort(lease.ended, () => void (ended.aborted || renewAfterLoss(reservation, ended, cancel)));
+      await ownTurn(connection.platform);
       outcome = await attempts.run(loop, hold, handler, job, { cancel });
       ended.abort();
       // The release of a cancelled job ignores its delay, and would free its group at once. So let it expire.
