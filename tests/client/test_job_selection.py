@@ -11,7 +11,7 @@ from coterie.api import limits
 from coterie.api.failures import Failure
 from coterie.api.jobs import PutJob, ReleaseJob, ReserveJob, ReserveJobs
 from coterie.client.aio import AsyncClient
-from coterie.client.jobs import AsyncTube
+from coterie.client.tubes import AsyncTube
 from coterie.errors import JobNotFound
 from coterie.gateway.operations import paging
 from coterie.testing.served_node import ServedNode

@@ -15,12 +15,12 @@ from django.utils.crypto import constant_time_compare
 
 from coterie.api.schedules import OverlapRule
 from coterie.api.schema.durations import Length, ms_of
-from coterie.client.jobs import with_payloads
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.responses import JobView, ScheduleSummary
 from coterie.client.rpc.result_ids import KeyedJob, job_in
 from coterie.client.sync.client import Client, Schedule, Worker
+from coterie.client.tubes import with_payloads
 from coterie.django import compat, in_tests, keys, outbox, results, schedules, transactions
 from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
