@@ -17,7 +17,7 @@ import msgspec
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, wait_ms_of
 from coterie.api.schema.operations import PAGE_MAX
 from coterie.api.schema.settings import KEEP
-from coterie.client.jobs import AsyncJob, reserve
+from coterie.client.jobs import AsyncJob, add_parts_by_token, reserve
 from coterie.client.leases.renewer import OnState
 from coterie.client.objects import BaseObject, Moment
 from coterie.client.rpc import operations
@@ -34,13 +34,14 @@ from coterie.client.rpc.job_selection import (
     find_jobs,
     purge_jobs,
 )
+from coterie.client.rpc.parts import PartsEncoder, check_number_of_parts
 from coterie.client.rpc.payloads import (
     Default,
     Payload,
     payload_in,
     payload_of,
 )
-from coterie.client.rpc.puts import put_all, put_parts
+from coterie.client.rpc.puts import put_all
 from coterie.client.rpc.requests import (
     ApiRequest,
     rate_setting,
@@ -70,6 +71,50 @@ def _retry(
         if length is not absent:
             members[name] = None if length is None else f"{ms_of(length, f'retry_{name}')}ms"
     return members or None
+
+
+def _put_request(
+    tube: str,
+    priority: int,
+    delay: Length,
+    ttr: Length | None,
+    at: Moment | None,
+    group: str | None,
+    keep: Length | None,
+    name: str | None,
+    retry: dict[str, object] | None,
+) -> Callable[..., ApiRequest[JobPut]]:
+    """Return a function that makes the request for a job from its `body` and `key`."""
+    return partial(
+        operations.put_job,
+        tube,
+        priority=priority,
+        delay_ms=delay_ms_of(delay) or None,
+        ttr_ms=None if ttr is None else ms_of(ttr, "ttr"),
+        at=at,
+        group=group,
+        keep_ms=None if keep is None else ms_of(keep, "keep"),
+        name=name,
+        retry=retry,
+    )
+
+
+def part_options(
+    name: str | None,
+    *,
+    priority: int,
+    ttr: Length | None,
+    keep: Length | None,
+    max_failures: int | None,
+    retry_delay: Length | None,
+    retry_delay_max: Length | None,
+    delay: Length = 0,
+    group: str | None = None,
+) -> Mapping[str, object]:
+    """Return these arguments of `AsyncTube.put` as the members of a part in a request."""
+    retry = _retry(max_failures, retry_delay, retry_delay_max, None)
+    put = _put_request("", priority, delay, ttr, None, group, keep, name, retry)
+    return put(priority=priority or None).body or {}
 
 
 def _for_each(
@@ -144,7 +189,7 @@ class AsyncTube(BaseObject):
             JobPut(job=..., tube='mail', state='delayed')
         """
         retry = _retry(max_failures, retry_delay, retry_delay_max, None)
-        put = self._put_request(priority, delay, ttr, at, group, keep, name, retry)
+        put = _put_request(self.name, priority, delay, ttr, at, group, keep, name, retry)
         request = put(body=payload_of(body, default), key=key, replace=replace or None)
         return await self._connection.send(request)
 
@@ -193,7 +238,7 @@ class AsyncTube(BaseObject):
         lists = {"keys": keys, "dates": dates, "groups": groups}
         own = [_for_each(bodies, values, option) for option, values in lists.items()]
         retry = _retry(max_failures, retry_delay, retry_delay_max, None)
-        put = self._put_request(priority, delay, ttr, at, group, keep, name, retry)
+        put = _put_request(self.name, priority, delay, ttr, at, group, keep, name, retry)
         shared = put(priority=priority or None, replace=replace or None).body or {}
         jobs = []
         # All bodies are converted first, so that a TypeError means that no job was put.
@@ -224,17 +269,32 @@ class AsyncTube(BaseObject):
         delay: Length = 0,
         ttr: Length | None = None,
         group: str | None = None,
+        keep: Length | None = None,
         max_failures: int | None = None,
+        retry_delay: Length | None = None,
+        retry_delay_max: Length | None = None,
     ) -> None:
         """Add parts in this tube to a reserved job. They start when its attempt succeeds, and it is done when they are.
 
-        The other arguments are those of `put`.
+        This waits for the `rate` of a role. In an outage, it tries for as long as this client holds the job; for the job of
+        another client, until its timeout. No part is added twice.
+
+        If it raises a `CoterieError`, some of the parts may have been added, so do not call `job.done()`. If this client
+        holds the job, its `with` block or its worker then releases it, even if you catch the error.
+
+        The other arguments are those of `put`, and apply to all parts. `delay` begins with their step.
 
         Args:
             job: the id of the job.
-            token: that of its reservation.
+            token: the token of its reservation.
             step: these parts start when all those of lower steps are done.
             always: they also start if an earlier part has failed or was cancelled.
+
+        Raises:
+            TypeError, ValueError: a body is invalid or too large, or there are more than 200,000. Nothing was sent.
+            NestedGroup: both the job and the parts have a group.
+            TooManyParts: together with earlier calls, there are too many.
+            UpgradeNotFinished: the cluster does not have feature level 2 yet.
 
         Examples:
             >>> put = await client.tube("albums").put("holiday")
@@ -244,37 +304,21 @@ class AsyncTube(BaseObject):
             >>> (await client.tube("albums").job(put.job)).parts.total
             2
         """
-        retry = _retry(max_failures, None, None, None)
-        shared = (
-            self._put_request(priority, delay, ttr, None, group, None, name, retry)().body or {}
-        )
-        parts = [msgspec.json.encode({"body": payload_of(body), **shared}) for body in bodies]
-        await put_parts(self._connection.call, self.name, parts, job, token, step, always)
-
-    def _put_request(
-        self,
-        priority: int,
-        delay: Length,
-        ttr: Length | None,
-        at: Moment | None,
-        group: str | None,
-        keep: Length | None,
-        name: str | None,
-        retry: dict[str, object] | None,
-    ) -> Callable[..., ApiRequest[JobPut]]:
-        """Return a function that makes the request for a job from its `body` and `key`."""
-        return partial(
-            operations.put_job,
-            self.name,
-            priority=priority,
-            delay_ms=delay_ms_of(delay) or None,
-            ttr_ms=None if ttr is None else ms_of(ttr, "ttr"),
-            at=at,
-            group=group,
-            keep_ms=None if keep is None else ms_of(keep, "keep"),
-            name=name,
-            retry=retry,
-        )
+        if isinstance(bodies, str | bytes | Mapping):
+            raise TypeError(f"bodies: {type(bodies).__name__}; pass a list, also for one part")
+        checked_id(job)
+        check_number_of_parts(len(bodies))
+        options = part_options(
+            name, priority=priority, delay=delay, ttr=ttr, group=group, keep=keep,
+            max_failures=max_failures, retry_delay=retry_delay, retry_delay_max=retry_delay_max,
+        )  # fmt: skip
+        encoder = PartsEncoder()
+        encoder.begin_step(step, always=always)
+        for number, body in enumerate(bodies, 1):
+            encoder.add(self.name, body, options)
+            if not number % 100:
+                await asyncio.sleep(0)  # Leases have to be renewed in the meantime.
+        await add_parts_by_token(self._connection, job, token, encoder.finish())
 
     async def job(
         self, job: int | None = None, *, key: str | None = None, wait: Length = 0
@@ -345,26 +389,33 @@ class AsyncTube(BaseObject):
         return [*map(with_payloads, await self._send_all(find_jobs(selector, limit)))]
 
     async def results(self, job: int, *, name: str | None = None) -> list[PartResult]:
-        """Return the results of the parts of a job that are done, in order; with `name`, only of those parts.
+        """Return the results of the parts of a job that are done, in the order of the parts.
+
+        Args:
+            job: the id of the job. Its parts have that as their `parent`.
+            name: only the results of the parts with this name.
 
         Raises:
             JobNotFound: the job has ended, or has no parts.
             ResultsNotStored: they exceed 16 MiB, or the memory was full.
 
         Examples:
-            >>> put = await client.tube("sums").put("all")
-            >>> [job] = await client.tube("sums").reserve()
-            >>> await client.tube("sums").put_parts([1, 2], job=job.id, token=job.token)
-            >>> await client.tube("sums").results(job.id)
-            []
+            >>> tube = client.tube("squares")
+            >>> put = await tube.put("all")
+            >>> [job] = await tube.reserve()
+            >>> await tube.put_parts([2, 3], job=job.id, token=job.token, name="square")
+            >>> await job.done()
+            >>> [part] = await tube.reserve()
+            >>> await part.done(part.body**2)
+            >>> await tube.results(job.id)
+            [PartResult(name='square', result=4)]
         """
+        checked_id(job)
         found: list[PartResult] = []
         after = None
         while True:
             page = await self._connection.send(operations.list_results(job, name=name, after=after))
-            found += [
-                PartResult(name=one.name, result=payload_in(one.result)) for one in page.results
-            ]
+            found += [PartResult(name=r.name, result=payload_in(r.result)) for r in page.results]
             if (after := page.next) is None:
                 return found
 

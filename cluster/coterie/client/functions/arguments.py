@@ -12,15 +12,16 @@ from __future__ import annotations
 import inspect
 import json
 import typing
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from datetime import date, datetime, time
 from decimal import Decimal
 from enum import Enum
-from functools import cache, cached_property
+from functools import cache, cached_property, reduce
 from itertools import repeat, starmap
+from operator import or_
 from pathlib import PurePath
-from types import SimpleNamespace
+from types import SimpleNamespace, UnionType
 from typing import Any, Literal, TypeAlias
 
 import msgspec
@@ -142,21 +143,67 @@ class Arguments:
     def _decoders(self) -> dict[str, msgspec.json.Decoder[Any]]:
         decoders = {}
         for name, each in self._signature.parameters.items():
-            # One at a time, so that an error names its parameter, and the return type is not evaluated.
             hint = Any if each.annotation is each.empty else each.annotation
-            annotated = SimpleNamespace(__annotations__={name: hint})
-            try:
-                kind = typing.get_type_hints(annotated, self._globals, include_extras=True)[name]
-                prepare(kind)
-                decoders[name] = msgspec.json.Decoder(kind, dec_hook=_decode_other)
-            except NameError as error:
-                raise NameError(
-                    f'{self._name}: invalid annotation of "{name}": {error}; '
-                    "import this type at the top of the module, outside of TYPE_CHECKING"
-                ) from None
-            except TypeError as error:
-                raise TypeError(f'{self._name}: invalid annotation of "{name}": {error}') from None
+            with _annotation_errors(self._name, f'"{name}"'):
+                decoders[name] = _decoder_of(_evaluated(hint, self._globals))
         return decoders
+
+
+def result_decoder(
+    name: str, function: Callable[..., object], without: type
+) -> Callable[[Any], Any]:
+    """Return a function that converts a stored result to the return type of a function, or raises `TypeError`.
+
+    Args:
+        without: a member of a union that is never stored.
+
+    Raises:
+        NameError, TypeError: the annotation cannot be used.
+    """
+    signature, names = signature_of(function), getattr(inspect.unwrap(function), "__globals__", {})
+    hint = Any if signature.return_annotation is signature.empty else signature.return_annotation
+    with _annotation_errors(name, "the result"):
+        kind = _evaluated(hint, names)
+        is_union = typing.get_origin(kind) in {typing.Union, UnionType}
+        members = [
+            each for each in (typing.get_args(kind) if is_union else [kind]) if each is not without
+        ]
+        decoder = _decoder_of(reduce(or_, members) if members else Any)
+
+    def decode(stored: Any) -> Any:
+        try:
+            return (
+                stored if isinstance(stored, bytes) else decoder.decode(msgspec.json.encode(stored))
+            )
+        except msgspec.ValidationError as error:
+            raise TypeError(printable(f"{name}: invalid result: {error}")) from None
+
+    return decode
+
+
+def _evaluated(hint: object, names: dict[str, Any]) -> Any:
+    """Evaluate one annotation. The others may name types that only a type checker imports."""
+    annotated = SimpleNamespace(__annotations__={"value": hint})
+    return typing.get_type_hints(annotated, names, include_extras=True)["value"]
+
+
+def _decoder_of(kind: Any) -> msgspec.json.Decoder[Any]:
+    prepare(kind)
+    return msgspec.json.Decoder(kind, dec_hook=_decode_other)
+
+
+@contextmanager
+def _annotation_errors(function: str, subject: str) -> Iterator[None]:
+    """Add the place of an annotation to its errors."""
+    try:
+        yield
+    except NameError as error:
+        raise NameError(
+            f"{function}: invalid annotation of {subject}: {error}; "
+            "import this type at the top of the module, outside of TYPE_CHECKING"
+        ) from None
+    except TypeError as error:
+        raise TypeError(f"{function}: invalid annotation of {subject}: {error}") from None
 
 
 def json_of(value: object) -> Any:

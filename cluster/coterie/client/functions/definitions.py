@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from functools import cached_property
 from typing import Any, NamedTuple
 
 import msgspec
@@ -12,9 +13,10 @@ from coterie.api import limits
 from coterie.api.cron import parse_cron
 from coterie.api.jobs import MaxFailures
 from coterie.api.schedules import EVERY_MS_MIN, JITTER_MS_MAX, YEAR_MS, OverlapRule
-from coterie.api.schema.durations import Length, ms_of, optional_ms
+from coterie.api.schema.durations import Length, delay_ms_of, ms_of, optional_ms
 from coterie.api.schema.fields import Priority, is_printable_name
-from coterie.client.functions.arguments import Arguments
+from coterie.client.functions.arguments import Arguments, result_decoder
+from coterie.client.functions.flows import FLOW_NAME, Flow
 from coterie.client.functions.hooks import OnGivenUp, check_on_given_up
 from coterie.client.functions.limits import checked_option
 from coterie.client.functions.retries import OwnRetries
@@ -130,6 +132,8 @@ class Definition:
         self.function, self.options = function, options
         self.path = f"{getattr(function, '__module__', '')}.{own_name}"
         self.name = checked_name("name", own_name if name is None else name)
+        if self.name == FLOW_NAME:
+            raise ValueError(f'invalid name: "{FLOW_NAME}"; flows use it, so choose another')
         if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
             raise TypeError(
                 f"{self.name} is a generator function, which would never run; remove yield"
@@ -150,6 +154,28 @@ class Definition:
                 self.arguments.decode(b"{}")
             except TypeError as error:
                 raise TypeError(f"{error}; a schedule passes none, so give it a default") from None
+
+    @cached_property
+    def decode_result(self) -> Callable[[Any], Any]:
+        """Converts a stored result to the function's return type. Other jobs do not need that annotation."""
+        return result_decoder(self.name, self.function, without=Flow)
+
+    def options_of_part(self, given: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the options of `using` as JSON values, or raise `ValueError`. A flow would be refused only in its worker."""
+        if wrong := [name for name in ("key", "replace", "at") if given.get(name)]:
+            raise ValueError(f"{wrong[0]}: a part cannot have it; pass it to the put of its flow")
+        shared = {name: given[name] for name in given.keys() & JobOptions.__struct_fields__}
+        if shared:
+            msgspec.structs.replace(self.options, **shared).as_view()
+        options = {
+            name: value if name in {"priority", "max_failures"} else f"{ms_of(value, name)}ms"
+            for name, value in shared.items()
+        }
+        if "delay" in given:
+            options["delay"] = f"{delay_ms_of(given['delay'])}ms"
+        if "group" in given:
+            options["group"] = checked_name("group", given["group"])
+        return options
 
 
 def checked_name(option: str, name: object) -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from coterie.api.schema.durations import roughly
 from coterie.client.jobs import AsyncJob, ending_of
 from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.parts import NewParts
 from coterie.client.rpc.responses import JobMoved
 from coterie.client.workers.calls import FunctionCall
 
@@ -22,6 +23,9 @@ def log_end(job: AsyncJob, call: FunctionCall) -> None:
         LOG.info("%s was cancelled after %s", name, time)
     elif ending is None:
         LOG.info("%s was lost after %s, and may run again", name, time)
+    elif ending.moved is None and isinstance(parts := call.ended.result, NewParts) and parts.total:
+        added = "1 part" if parts.total == 1 else f"{parts.total} parts"
+        LOG.info("%s has added %s after %s, and is done when they are", name, added, time)
     elif (moved := ending.moved) is None:
         LOG.info("%s is done after %s", name, time)
     elif ending.error or moved.state == "failed":

@@ -18,6 +18,7 @@ from coterie.client.leases.holds import Interruption
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import current_call
+from coterie.client.rpc.parts import NewParts
 from coterie.client.rpc.payloads import payload_in
 from coterie.client.rpc.responses import JobMoved
 from coterie.client.workers.decisions import Ended
@@ -36,6 +37,7 @@ from coterie.launcher.children.messages import (
     Outcome,
     Question,
     Raised,
+    SomeParts,
     Started,
     Status,
     Touch,
@@ -69,6 +71,7 @@ class ChildAttempt:
         self._changed = asyncio.Event()
         # The tasks that answer questions.
         self._answers: set[asyncio.Task[None]] = set()
+        self._parts = NewParts([])
 
     async def run(self) -> Ended:
         """Return how the function has ended. A cancellation stops the child, and is not raised."""
@@ -111,7 +114,8 @@ class ChildAttempt:
         if outcome is not None and outcome.how != "incomplete":
             error = outcome.failure and ChildFailed(outcome.failure, is_logged=not outcome.waits_ms)
             facts = outcome.waits_ms, outcome.is_listed, outcome.waits_for_stop
-            return Ended(outcome.how, error, payload_in(outcome.result), *facts)
+            result = self._parts if self._parts.requests else payload_in(outcome.result)
+            return Ended(outcome.how, error, result, *facts)
         if self._lock_loss is not None:
             # A function that blocks the renewals loses its lock each time. Without a failure, it would run forever.
             why = self._lock_loss.why
@@ -214,6 +218,8 @@ class ChildAttempt:
         """Handle a message about the job."""
         if isinstance(message, Started):
             self._has_started = True
+        elif isinstance(message, SomeParts):
+            self._parts.requests.append(message.request)
         elif isinstance(message, Outcome):
             self.outcome, self._child.peak_bytes = message, message.peak_bytes
             self._changed.set()

@@ -12,6 +12,7 @@ from typing import TypeAlias
 
 from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.parts import NewParts
 from coterie.client.rpc.payloads import result_of
 from coterie.client.workers.calls import HandlerCall, Plan, error_context_of
 from coterie.client.workers.giving_up import log_broken
@@ -19,7 +20,7 @@ from coterie.client.workers.interruptions import call_function
 from coterie.errors import LockLost
 from coterie.launcher.children.failures import Failure
 from coterie.launcher.children.job import ChildJob
-from coterie.launcher.children.messages import Outcome
+from coterie.launcher.children.messages import Outcome, SomeParts
 
 Wait: TypeAlias = Callable[[Awaitable[object], Context], object]
 """Runs a coroutine to its end."""
@@ -53,6 +54,10 @@ class ChildCall(HandlerCall):
             result, error = None, raised
         self._exit_if_forked(error)
         self._end(result, error)
+        if isinstance(parts := self.ended.result, NewParts):
+            for request in parts.requests:
+                self._send(SomeParts(request).encoded())
+            return Outcome("returned")
         if self.ended.error is None:
             return Outcome(self.ended.how, self._stored(self.ended.result))
         return self._after_error(self.ended.error)
