@@ -9,5 +9,6 @@ It uses `django.tasks` with Django 6 or later, and the package django-tasks with
 """
 
 from coterie.django.backend import CoterieBackend
+from coterie.django.flows import Flow, aresults_of, part, results_of
 
-__all__ = ["CoterieBackend"]
+__all__ = ["CoterieBackend", "Flow", "aresults_of", "part", "results_of"]

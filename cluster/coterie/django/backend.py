@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import cache, cached_property
 from typing import Any
 
+from asgiref.sync import sync_to_async
 from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 from django.utils.crypto import constant_time_compare
@@ -17,14 +18,15 @@ from coterie.api.schedules import OverlapRule
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.responses import JobView, ScheduleSummary
+from coterie.client.rpc.responses import JobView, PartCounts, ScheduleSummary
 from coterie.client.rpc.result_ids import KeyedJob, job_in
 from coterie.client.sync.client import Client, Schedule, Worker
 from coterie.client.tubes import with_payloads
 from coterie.django import compat, in_tests, keys, outbox, results, schedules, transactions
-from coterie.django.calls import Call, put_request
-from coterie.django.discovery import HINT
-from coterie.django.options import TUBE_HINT, Config, is_tube_name
+from coterie.django.calls import Call, checked_tube, put_request
+from coterie.django.context import TaskContext
+from coterie.django.flows import Flow
+from coterie.django.options import Config
 from coterie.django.relay import Relay
 from coterie.django.task import Task, key_of
 from coterie.django.worker import task_worker
@@ -150,6 +152,49 @@ class CoterieBackend(compat.BaseTaskBackend):
                 )
         raise compat.exceptions.TaskResultDoesNotExist(result_id)
 
+    def flow(self, *steps: object, always: object = None) -> Flow:
+        """Return steps that run one after the other. `enqueue` this flow, or return it from a task. Other backends do not have this.
+
+        Args:
+            steps: each is one `part`, or a list or a generator of parts that run at the same time. A flow can be a part too.
+            always: a last step that also runs if a part has failed or was cancelled. The flow is successful if this step is.
+
+        Raises:
+            TypeError: a step contains something other than parts and flows.
+            ValueError: a part belongs to another backend.
+        """
+        return Flow(self, steps, always)
+
+    def progress(self, result_id: str | TaskContext) -> PartCounts | None:
+        """Return the numbers of the parts of a flow or a task, including nested ones. None if it has no parts, or not yet.
+
+        Args:
+            result_id: the `id` of its result. In a part, pass the context instead, to get the flow of that part.
+
+        Raises:
+            TaskResultDoesNotExist: there is no such task.
+            RuntimeError: the task of the context is not a part.
+        """
+        if isinstance(result_id, TaskContext):
+            return result_id.flow.progress()
+        if self._is_isolated:
+            return in_tests.progress(str(result_id))
+        keyed = job_in(id := str(result_id))
+        # A row is deleted after its put, so read the outbox first.
+        if transactions.uncommitted_result(self.config, id) or (
+            isinstance(keyed, KeyedJob) and self._in_outbox(keyed)
+        ):
+            return None
+        with suppress(JobNotFound):
+            if job := self._job_of(id):
+                return job.parts
+        raise compat.exceptions.TaskResultDoesNotExist(result_id)
+
+    async def aprogress(self, result_id: str | TaskContext) -> PartCounts | None:
+        """Do the same as `progress`, in a coroutine."""
+        counts: PartCounts | None = await sync_to_async(self.progress)(result_id)
+        return counts
+
     def schedule(
         self,
         name: str,
@@ -218,14 +263,7 @@ class CoterieBackend(compat.BaseTaskBackend):
     def _checked_tube(self, task: Any) -> str:
         """Return the tube of a task, or raise `InvalidTask` if no worker could run the task."""
         self.validate_task(task)
-        config = self.config
-        if task.module_path not in config.tasks:
-            raise compat.InvalidTask(f'workers cannot find the task "{task.module_path}"; {HINT}')
-        if not config.allows(queue := task.queue_name):
-            raise compat.InvalidTask(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
-        if not is_tube_name(tube := config.tube(queue)):
-            raise compat.InvalidTask(f"invalid name of a tube: {tube!r}; {TUBE_HINT}")
-        return tube
+        return checked_tube(self.config, task)
 
     def _committed_result(self, result_id: str, wait_ms: int) -> Any:
         """Return the result of a task, or None. A row is deleted after its put, so read the outbox first."""

@@ -16,16 +16,18 @@ from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import ms_of, optional_ms
 from coterie.api.schema.fields import is_printable_name
 from coterie.client.functions.declarations import as_request
+from coterie.client.functions.flows import check_flow_size
 from coterie.client.rpc import operations
 from coterie.client.rpc.payloads import payload_of
 from coterie.client.rpc.requests import ApiRequest
 from coterie.client.rpc.responses import JobPut
 from coterie.client.rpc.result_ids import KeyedJob
 from coterie.client.rpc.signatures import signature_of
-from coterie.django.compat import normalize_json
+from coterie.django.compat import InvalidTask, normalize_json
+from coterie.django.discovery import HINT
 from coterie.django.keys import job_with
-from coterie.django.options import Config
-from coterie.django.task import key_of, replaces
+from coterie.django.options import TUBE_HINT, Config, is_tube_name
+from coterie.django.task import FlowTask, key_of, replaces
 
 # The death of a worker or a lost lock can count as a failure, and the task must run again even without RETRIES.
 WORKER_DEATHS_MAX = 25
@@ -43,6 +45,8 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
         key: the key of the task, as given to `using`.
         replace: likewise.
         row: if the task has a key, the random key of its row in the outbox. It tells this job from others with the key.
+        is_part: it is a part of a flow.
+        in_group: it is a part, and a job above it has a group.
     """
 
     task: str
@@ -54,6 +58,8 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     key: str | None = None
     replace: bool = False
     row: str | None = None
+    is_part: bool = False
+    in_group: bool = False
 
 
 def call_in(body: object) -> Call:
@@ -73,13 +79,24 @@ def bind(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str,
     return {**bound.arguments, **kwargs}
 
 
+def checked_tube(config: Config, task: Any) -> str:
+    """Return the tube of a task, or raise `InvalidTask` if no worker could run the task."""
+    if task.module_path not in config.tasks and not isinstance(task, FlowTask):
+        raise InvalidTask(f'workers cannot find the task "{task.module_path}"; {HINT}')
+    if not config.allows(queue := task.queue_name):
+        raise InvalidTask(f'unknown queue "{queue}"; {config.queue_hint(queue)}')
+    if not is_tube_name(tube := config.tube(queue)):
+        raise InvalidTask(f"invalid name of a tube: {tube!r}; {TUBE_HINT}")
+    return tube
+
+
 def _group_name(value: str) -> str:
     """Return a value, or its digest if it is not a valid name."""
     data = value.encode(errors="surrogatepass")
     return value if is_printable_name(value) else hashlib.sha256(data).hexdigest()
 
 
-def job_for(config: Config, task: Any, call: Call) -> tuple[object, dict[str, Any]]:
+def job_for(config: Config, task: Any, call: Call) -> tuple[Any, dict[str, Any]]:
     """Return the body of the job for a call, as a copy, and its settings as views have them.
 
     Raises:
@@ -134,7 +151,7 @@ def put_request(config: Config, task: Any, call: Call, job: KeyedJob) -> ApiRequ
         TypeError, ValueError: the cluster would refuse it, and it would stay in the outbox.
     """
     body, settings = job_for(config, task, call)
-    check_size(body)
+    (check_flow_size if isinstance(task, FlowTask) else check_size)(body)
     if (at := call.run_after) is not None:
         at = at if at.tzinfo else timezone.make_aware(at)
         if not 0 <= at.timestamp() * 1_000 <= WALL_MS_MAX:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC
 from functools import partial
 from itertools import count
-from typing import Any
+from typing import Any, NoReturn
 from weakref import WeakValueDictionary
 
 from django.core import mail
@@ -21,21 +21,27 @@ from django.db import transaction
 from django.utils import timezone
 from django.utils.functional import SimpleLazyObject
 
+from coterie.client.functions.flows import expand_returned, expand_stored, is_for_flow
 from coterie.client.jobs import ending_of, limit_retries
+from coterie.client.rpc.parts import NewParts
 from coterie.client.rpc.process_name import process_name
+from coterie.client.rpc.responses import PartCounts
 from coterie.client.sync.client import Client, Job
 from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.calls import Plan
 from coterie.client.workers.decisions import Ended, Rules, decide, ended_by
-from coterie.django import results
+from coterie.django import flows, results
 from coterie.django.compat import Status, exceptions, normalize_json, signals
 from coterie.django.context import TaskContext, job_for_task
-from coterie.django.task import key_of, replaces, survivor
+from coterie.django.flows_in_tests import FlowInTest
+from coterie.django.task import FlowTask, key_of, replaces, survivor
 from coterie.django.worker import send_failure
 from coterie.testing import shared_node
 
 # Django makes a backend for each thread, and a live server test has several threads.
 _RESULTS: dict[str, Any] = {}
+# By the result id of the task that has these parts.
+_FLOWS: dict[str, FlowInTest] = {}
 # By their number. A rollback drops the callbacks of a task, and thereby removes the task from here.
 _UNCOMMITTED: WeakValueDictionary[int, _Uncommitted] = WeakValueDictionary()
 _NUMBERS = count()
@@ -119,6 +125,14 @@ def get_result(result_id: str) -> Any:
     return _RESULTS.get(result_id)
 
 
+def progress(result_id: str) -> PartCounts | None:
+    """Return the numbers of the parts of a task; None if it has none."""
+    if (result := get_result(result_id)) is None:
+        raise exceptions.TaskResultDoesNotExist(result_id)
+    flow = None if result.status == Status.READY else _FLOWS.get(result_id)
+    return None if flow is None else flow.progress()
+
+
 def cancel(result_id: str) -> bool:
     """Cancel a task, and return whether it was waiting. As with a cluster, it is found only after the commit."""
     if (result := _RESULTS.get(result_id)) is None:
@@ -143,13 +157,15 @@ def _start(sender: type, result: Any, *, is_dropped: bool = False) -> None:
     is_new = not is_dropped and (replaces(result.task) or not is_key_taken)
     if is_new:
         _RESULTS[result.id] = result
+        _FLOWS.pop(result.id, None)
     signals.task_enqueued.send(sender, task_result=result)
     if is_new and result.task.run_after is None:
         with shared_node.isolated_block():
-            _run(sender, result)
+            _run(sender, result, None)
 
 
-def _run(sender: type, result: Any) -> None:
+def _run(sender: type, result: Any, parent: FlowInTest | None) -> None:
+    """Run a task or a part, and then its own parts."""
     task, now, created_at = result.task, timezone.now(), result.enqueued_at.astimezone(UTC)
     result = _update(
         result,
@@ -158,30 +174,79 @@ def _run(sender: type, result: Any) -> None:
         last_attempted_at=now,
         worker_ids=[process_name()],
     )
+    if isinstance(task, FlowTask):
+        _run_parts(sender, result, _parts_of(task, result.args[0]), parent)
+        return
     signals.task_started.send(sender, task_result=result)
     jobs: list[Job] = []
     # Most tasks do not use their job, and need no node.
     job = job_for_task(SimpleLazyObject(partial(_reserve, task, jobs)), task)
-    context = TaskContext(task_result=result, created_at=created_at, due_at=created_at, job=job)
+    context = TaskContext(
+        task_result=result,
+        created_at=created_at,
+        due_at=created_at,
+        job=job,
+        flow=parent or _NoFlow(),
+    )
     # The arguments of the result must stay JSON even if the task changes its own.
     args, kwargs = deepcopy((result.args, result.kwargs))
     try:
         value = task.call(*[context] * task.takes_context, *args, **kwargs)
-        done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
-        # As in a worker, a value that is too large is an error.
-        results.job_result(results.with_value(done, normalize_json(value)))
-        ended = Ended("returned", result=done)
+        if is_for_flow(value):
+            ended = Ended("returned", result=_parts_of(task, value))
+        else:
+            done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
+            results.with_value(done, normalize_json(value))
+            # As in a worker, a value that is too large is an error.
+            results.job_result(done, is_part=parent is not None)
+            ended = Ended("returned", result=done)
     except KeyboardInterrupt:
         raise
     except BaseException as error:  # noqa: BLE001 - it is the outcome
         ended = ended_by(error)
     if jobs and (status := _status_set_by(jobs[0])):
         _update(result, status=status)
+    elif isinstance(ended.result, NewParts):
+        _run_parts(sender, result, ended.result, parent)
     elif decide(ended, _ONE_RUN) == "done":
         signals.task_finished.send(sender, task_result=_store(result, ended.result))
     elif ended.error is not None:
         failed = _store(result, results.failed(result, ended.error))
         send_failure(signals.task_finished.send, sender, failed, ended.error)
+
+
+def _parts_of(task: Any, flow: object) -> NewParts:
+    """Expand the argument of a flow's task, or the return value of another task, as a worker does."""
+    jobs_of = partial(flows.jobs_of, task.get_backend().config, task.queue_name, in_group=False)
+    if isinstance(task, FlowTask):
+        parts = expand_stored(flow, jobs_of)
+    else:
+        parts = expand_returned(flow, task.backend, jobs_of)
+    if isinstance(parts, Exception):
+        raise parts
+    return parts
+
+
+def _run_parts(sender: type, result: Any, parts: NewParts, parent: FlowInTest | None) -> None:
+    def run_part(part: Any, flow: FlowInTest) -> tuple[Any, FlowInTest | None]:
+        _RESULTS[part.id] = part
+        _run(sender, part, flow)
+        return _RESULTS[part.id], _FLOWS.get(part.id)
+
+    flow = FlowInTest(result.task.get_backend().config, parent)
+    if parts.total:
+        _FLOWS[result.id] = flow
+    _store(result, flow.run(result, parts, run_part))
+
+
+class _NoFlow:
+    """The `CurrentFlow` of a task that is not a part."""
+
+    def progress(self) -> NoReturn:
+        raise RuntimeError("this task is not a part of a flow; call this only in a part")
+
+    def values_of(self, path: str) -> NoReturn:
+        self.progress()
 
 
 def _reserve(task: Any, jobs: list[Job]) -> Job:

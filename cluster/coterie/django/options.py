@@ -208,6 +208,7 @@ class Config:
         self.per_queue = self._parse_all(self.options.per_queue, QueueOptions, "PER_QUEUE")
         self.per_task = self._parse_all(self.options.per_task, TaskOptions, "PER_TASK")
         self.schedules = self._parse_all(self.options.schedules, ScheduleOptions, "SCHEDULES")
+        self._task_options: dict[tuple[str | None, str | None], TaskOptions] = {}
 
     @cached_property
     def tasks(self) -> Mapping[str, Any]:
@@ -247,9 +248,13 @@ class Config:
 
     def options_of(self, queue: str, path: str) -> TaskOptions:
         """Return the options of a task. Its own override those of its queue, and these the backend's."""
-        of_queue = self.options.per_queue.get(queue, {})
-        of_task = self.options.per_task.get(path, {})
-        return convert({**self._given, **of_queue, **of_task}, TaskOptions)
+        per_queue, per_task = self.options.per_queue, self.options.per_task
+        # A job can have any path, so only the names in the settings are keys.
+        key = queue if queue in per_queue else None, path if path in per_task else None
+        if (found := self._task_options.get(key)) is None:
+            merged = {**self._given, **per_queue.get(queue, {}), **per_task.get(path, {})}
+            found = self._task_options[key] = convert(merged, TaskOptions)
+        return found
 
     def where(self, *keys: str) -> str:
         """Return the place of an option in the settings."""

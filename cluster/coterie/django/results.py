@@ -20,6 +20,7 @@ from django.utils.crypto import salted_hmac
 
 from coterie.api.limits import JOB_RESULT_BYTES_MAX
 from coterie.api.schema.converting import convert
+from coterie.client.functions.flows import FLOW_NAME
 from coterie.client.rpc.payloads import result_of
 from coterie.client.rpc.responses import JobView, LastError
 from coterie.client.rpc.result_ids import KEY_LENGTH, RANDOM_KEY, KeyedJob
@@ -28,7 +29,7 @@ from coterie.django.calls import JSON_DEPTH_MAX, Call, call_in, depth_of
 from coterie.django.compat import Status, base, tasks
 from coterie.django.discovery import HINT
 from coterie.django.options import Config
-from coterie.django.task import Task
+from coterie.django.task import FlowTask, Task
 
 # A deeper result is compressed.
 DEPTH_MAX = JSON_DEPTH_MAX - 10
@@ -91,15 +92,19 @@ def task_of(config: Config, job: Job | JobView, call: Call) -> Any:
     Raises:
         LookupError: this process does not have the task, or the tube is not a queue of the backend.
     """
-    return _task_in(config, job.tube, job.priority, call)
+    return task_in(config, job.tube, job.priority, call)
 
 
-def _task_in(config: Config, tube: str, priority: int, call: Call) -> Any:
+def task_in(config: Config, tube: str, priority: int, call: Call) -> Any:
+    """Do the same as `task_of`, for the tube and the priority of a job."""
     if (queue := config.queue_of(tube)) is None:
         raise LookupError(f'tube "{tube}" is not one of the QUEUES of the backend')
-    if call.task not in config.tasks:
+    defined: Any
+    if call.task == FLOW_NAME:
+        defined = FlowTask(backend=config.alias, queue_name=queue, priority=0, run_after=None)
+    elif (defined := config.tasks.get(call.task)) is None:
         raise LookupError(f"unknown task {call.task!r}; {HINT}")
-    task = config.tasks[call.task].using(
+    task = defined.using(
         priority=max(base.TASK_MIN_PRIORITY, min(-priority, base.TASK_MAX_PRIORITY)),
         queue_name=queue,
         run_after=call.run_after,
@@ -108,7 +113,7 @@ def _task_in(config: Config, tube: str, priority: int, call: Call) -> Any:
     return task.using(key=call.key, replace=call.replace) if isinstance(task, Task) else task
 
 
-def job_result(result: Any) -> object:
+def job_result(result: Any, *, is_part: bool) -> object:
     """Return the result of the job for a successful `TaskResult`.
 
     Raises:
@@ -116,6 +121,9 @@ def job_result(result: Any) -> object:
     """
     times = result.started_at, result.finished_at
     returned = msgspec.to_builtins(Returned(None, result.worker_ids[-1], *times))
+    if is_part:
+        # All results of a flow share 16 MiB. The last one also becomes that of the flow, which has started earlier.
+        del returned["worker"], returned["started_at"]
     returned["value"] = result.return_value
     if depth_of(returned) < DEPTH_MAX:
         with suppress(ValueError):
@@ -129,6 +137,13 @@ def job_result(result: Any) -> object:
     return compressed
 
 
+def returned_in(stored: object) -> Returned:
+    """Decode the result of a job, or raise `ValueError`."""
+    if isinstance(stored, bytes):
+        stored = json.loads(zlib.decompress(stored))
+    return convert(stored or {}, Returned)
+
+
 def outbox_result(config: Config, job: KeyedJob, request: dict[str, Any]) -> Any:
     """Return the `TaskResult` of a task in the outbox, from the body of its request.
 
@@ -136,7 +151,7 @@ def outbox_result(config: Config, job: KeyedJob, request: dict[str, Any]) -> Any
         LookupError: this process does not have the task.
     """
     call = call_in(request["body"])
-    return new_result(config, _task_in(config, job.tube, request["priority"], call), str(job), call)
+    return new_result(config, task_in(config, job.tube, request["priority"], call), str(job), call)
 
 
 def stored_result(config: Config, job: JobView) -> Any:
@@ -145,11 +160,8 @@ def stored_result(config: Config, job: JobView) -> Any:
     Raises:
         LookupError, ValueError: the job is not a task of this backend.
     """
-    call, error, stored = call_in(job.body), job.last_error, job.result or {}
+    call, error, returned = call_in(job.body), job.last_error, returned_in(job.result)
     task = task_of(config, job, call)
-    if isinstance(stored, bytes):
-        stored = json.loads(zlib.decompress(stored))
-    returned = convert(stored, Returned)
     status = STATUS[job.state]
     enqueued_at = call.enqueued_at or moment(job.created_at_ms)
     started_at, finished_at = returned.started_at, returned.finished_at
@@ -160,6 +172,7 @@ def stored_result(config: Config, job: JobView) -> Any:
     # These times are from other clocks, and must still be in order.
     if started_at is None and attempts and job.started_at_ms is not None:
         started_at = max(enqueued_at, moment(job.started_at_ms))
+        finished_at = finished_at and max(started_at, finished_at)
     if status == Status.FAILED and error is not None:
         finished_at = max(started_at or enqueued_at, moment(error.at_ms))
     result = replace(

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Self, TypeVar
 
 from coterie.client.functions.definitions import checked_name
+from coterie.client.functions.flows import FLOW_NAME
 from coterie.django.compat import base
 
 T = TypeVar("T")
@@ -46,6 +47,24 @@ class Task(base.Task):  # type: ignore[name-defined]  # of either package
             replace=self.replace if replace is None else replace,
             is_copy=True,
         )
+
+
+def flow(_steps: object, /) -> None:
+    """Stand for the function of a `FlowTask`, which Django requires."""
+    raise TypeError("a flow cannot be called; enqueue it")
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class FlowTask(Task):
+    """The task in the result of an enqueued flow. A worker expands its argument instead of calling it."""
+
+    func: Callable[..., None] = flow
+    takes_context: bool = False
+
+    @property
+    def module_path(self) -> str:
+        """The name of its job. It is not the path of any task, so a worker without flows leaves it to the others."""
+        return FLOW_NAME
 
 
 def key_of(task: Any) -> str | None:

@@ -18,19 +18,27 @@ from django.utils import timezone
 
 from coterie.api.schema.durations import ms_of, optional_ms
 from coterie.client.functions.dispatch import table_worker
+from coterie.client.functions.flows import (
+    FLOW_NAME,
+    JobsOf,
+    expand_returned,
+    expand_stored,
+    is_for_flow,
+)
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import hold_of
 from coterie.client.leases.holds import Hold
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.function_call import current_call
 from coterie.client.rpc.native_threads import is_gevent
+from coterie.client.rpc.parts import NewParts
 from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job, Worker
 from coterie.client.sync.mixins import handle_for, inner_of
 from coterie.client.workers.calls import Plan
 from coterie.client.workers.decisions import HINDERED_RUNS, Ended, Rules
 from coterie.client.workers.worker import setup_of
-from coterie.django import results
+from coterie.django import flows, results
 from coterie.django.calls import Call, bind, call_in
 from coterie.django.compat import Status, normalize_json, signals, tasks
 from coterie.django.context import context_of
@@ -81,6 +89,8 @@ class _Tasks:
         except ValueError as error:
             invalid = Ended("unrepeatable", error)
             return Plan(lambda _: invalid)
+        if call.task == FLOW_NAME:
+            return Plan(partial(self._handle_flow, call))
         job, config = handle_for(Job, inner, self._client), self._config
         options = config.options_of(job.tube.removeprefix(config.options.prefix), call.task)
         # The `TaskResult`, once the task is found.
@@ -91,8 +101,7 @@ class _Tasks:
             try:
                 result = self._running_result(job, call)
             except (LookupError, TypeError) as error:
-                timeout_ms = ms_of(config.options.unknown_task_timeout)
-                return Ended("unrepeatable", error, waits_ms=timeout_ms)
+                return self._unfit(error)
             return self._run(job, call, result)
 
         def on_give_up(job: AsyncJob, error: BaseException, is_logged: bool) -> None:
@@ -112,6 +121,21 @@ class _Tasks:
         limit_ms = optional_ms(options.time_limit, "TIME_LIMIT")
         return Plan(handle, limit_ms, rules, options.retried_errors(), on_give_up)
 
+    def _unfit(self, problem: Exception) -> Ended:
+        """Return the end of a job that waits for a worker of another version."""
+        timeout_ms = ms_of(self._config.options.unknown_task_timeout)
+        return Ended("unrepeatable", problem, waits_ms=timeout_ms)
+
+    def _handle_flow(self, call: Call, job: AsyncJob) -> object:
+        parts = expand_stored(call.args[0] if call.args else None, self._jobs_of(job, call))
+        return self._unfit(parts) if isinstance(parts, Exception) else parts
+
+    def _jobs_of(self, job: Job | AsyncJob, call: Call) -> JobsOf:
+        """Return the table for the parts of a job."""
+        queue = job.tube.removeprefix(self._config.options.prefix)
+        in_group = call.in_group or job.group is not None
+        return partial(flows.jobs_of, self._config, queue, in_group=in_group)
+
     def _running_result(self, job: Job, call: Call) -> Any:
         """Return the `TaskResult` of a task that starts; raise `LookupError` or `TypeError` if this version cannot run it."""
         task = results.task_of(self._config, job, call)
@@ -128,10 +152,10 @@ class _Tasks:
             worker_ids=results.worker_ids(self._earlier_attempts(job) + 1, process_name()),
         )
 
-    def _run(self, job: Job, call: Call, result: Any) -> Ended | None:
-        """Run a task, and save its result in the current call."""
+    def _run(self, job: Job, call: Call, result: Any) -> Ended | NewParts | None:
+        """Run a task, and save its result in the current call. If it returns a flow, return the parts instead."""
         task = result.task
-        context = [context_of(job, call, result)] if task.takes_context else []
+        context = [context_of(self._client, job, call, result)] if task.takes_context else []
         # An async task has an event loop of its own, to which a connection may belong.
         if not iscoroutinefunction(task.func):
             self._reuse_backends()
@@ -141,7 +165,16 @@ class _Tasks:
             # The result has a copy of the arguments, which must stay JSON even if the task changes them.
             function = partial(task.func, *context, *call.args, **call.kwargs)
             hold = hold_of(inner_of(job))
-            done = call_task(hold, function, partial(_save, hold, result))
+
+            def on_return(value: object) -> Any:
+                if is_for_flow(value):
+                    return expand_returned(value, self._config.alias, self._jobs_of(job, call))
+                return _save(hold, result, value, is_part=call.is_part)
+
+            done = call_task(hold, function, on_return)
+            if isinstance(done, NewParts):
+                # The task has not finished until its parts have, so there is no signal.
+                return done
             if isinstance(done, Exception):
                 # The work is done, and must not be repeated because of its value.
                 return Ended("unrepeatable", done)
@@ -211,7 +244,7 @@ def _reset_connections() -> None:
             connection.set_schema_to_public()
 
 
-def _save(hold: Hold, result: Any, value: object) -> Any:
+def _save(hold: Hold, result: Any, value: object, *, is_part: bool) -> Any:
     """Return the successful `TaskResult`, or the reason why the value cannot be stored; None if the task has ended its job.
 
     From now on, the job is done even if its process is killed while it waits for a thread or a receiver.
@@ -220,7 +253,9 @@ def _save(hold: Hold, result: Any, value: object) -> Any:
         return None
     try:
         done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
-        stored = results.job_result(results.with_value(done, normalize_json(value)))
+        stored = results.job_result(
+            results.with_value(done, normalize_json(value)), is_part=is_part
+        )
     except Exception as error:  # noqa: BLE001 - it is the outcome
         return error
     call = current_call()
