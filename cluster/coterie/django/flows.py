@@ -128,7 +128,7 @@ def jobs_of(config: Config, queue: str, calls: Calls, *, in_group: bool) -> Iter
 
     Args:
         queue: the queue of that job. A nested flow stays there, because it is known to have a worker.
-        in_group: that job, or one above it, has a group. It occupies the group until its parts are done, so they get none.
+        in_group: whether that job, or one above it, has a group. It occupies the group until its parts are done, so they get none.
     """
     tube = config.tube(calls.options.get("queue", queue))
     task = results.task_in(config, tube, -calls.options.get("priority", 0), Call(calls.name))

@@ -15,6 +15,7 @@ import pytest
 
 from coterie import App, Flow, Worker
 from coterie.client.rpc import operations
+from coterie.client.rpc.batches import command_in_batch
 from coterie.errors import DuplicateKey
 from coterie.testing import ProcessCluster, VirtualCluster
 from coterie.types import JobPut, JobView, PartCounts
@@ -329,14 +330,23 @@ def test_an_interrupted_flow_starts_no_part(
     assert (view.state, view.parts, len(shop.seen)) == (state, None, 1)
 
 
-def test_a_burst_waits_while_the_cluster_drops_a_large_step(shop: Shop) -> None:
-    """That takes several log entries, in which no job is ready."""
-    shop.broken, part = {1}, shop.square.part(1)
-    steps = [[part] * 1_000] * 40
-    start = shop.app.job(name="start", keep="1h")(
-        lambda: shop.app.flow(part, *steps, always=shop.report.part())
-    )
-    assert shop.run(start.put()).parts == counts(40_002, 1, failed=1, cancelled=40_000)
+@pytest.mark.long
+def test_a_burst_waits_for_the_step_after_many_failures(
+    coterie_fresh_cluster: ProcessCluster,
+) -> None:
+    """The cluster needs several log entries to get there, in which no job is ready."""
+    shop, count = Shop(), 20_000
+    shop.broken, app = {1}, shop.app
+    flow = app.flow([shop.square.part(1)] * count, always=shop.report.part())
+    put = app.job(name="start", keep="1h")(lambda: flow).put()
+    shop.run(put, "shop")
+    left = count - 1
+    while left:
+        jobs = app.client.tube("photos").reserve(limit=min(left, 100), wait="30s")
+        failing = (operations.fail_job(job.id, token=job.token) for job in jobs)
+        app.client.batch([*map(command_in_batch, failing)])
+        left -= len(jobs)
+    assert shop.run(put).parts == counts(count + 1, 1, failed=count)
 
 
 def test_a_burst_does_not_wait_for_a_delayed_part(shop: Shop) -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 
 from coterie.client.jobs import AsyncJob, add_parts
 from coterie.client.leases.held import hold_of
@@ -76,9 +77,13 @@ async def is_between_steps(connection: Connection, tubes: Iterable[TubeView]) ->
 
 
 async def _has_parts_in_progress(connection: Connection, job: int) -> bool:
-    request = operations.list_parts(job, state="ready,delayed,reserved,retrying", limit=1)
-    try:
-        page = await connection.send(request)
-    except JobNotFound:
-        return False
-    return bool(page.jobs or page.next)
+    after, states = None, "ready,delayed,reserved,retrying"
+    with suppress(JobNotFound):
+        while True:
+            page = await connection.send(
+                operations.list_parts(job, state=states, after=after, limit=1)
+            )
+            # Many failed parts give empty pages.
+            if page.jobs or (after := page.next) is None:
+                return bool(page.jobs)
+    return False
