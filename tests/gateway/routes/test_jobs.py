@@ -464,6 +464,7 @@ async def test_show_and_list_tubes(any_api: Api) -> None:
     assert seen == {
         "tube": "b",
         **dict.fromkeys(("retrying", "done", "cancelled", "suspects", "waiting_for_parts"), 0),
+        "starting_parts": False,
         "failing": False,
         "failed_blocks_group": True,
         "oldest_ready_ms": 0,

@@ -205,6 +205,11 @@ class Flows:
             Table("results of parts", Result, self._dump_results, self._load_results),
         )
 
+    @property
+    def is_advancing(self) -> bool:
+        """Whether a flow has work that is left to the next entries."""
+        return any(kind == PARTS for kind, _ in self._core.pending)
+
     def started(self, job: int) -> Flow | None:
         """Return the flow of a job, unless its attempt is still adding parts."""
         flow = self.of_job.get(job)
