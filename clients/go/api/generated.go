@@ -5109,7 +5109,8 @@ type TubeSet struct {
 // time until the `rate` allows the next reservation. `failing`: most of its recent attempts have
 // failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker holds only one,
 // and a quarter of this number. `waiting_for_parts`: the `reserved` jobs that wait for their parts,
-// and have no worker.
+// and have no worker. `starting_parts`: the cluster is busy with the end or the start of a step, so
+// parts for this tube may follow at once.
 type TubeView struct {
 	Tube      string `json:"tube"`
 	Ready     int64  `json:"ready"`
@@ -5145,6 +5146,7 @@ type TubeView struct {
 	Suspects          int64  `json:"suspects"`
 	Paused            bool   `json:"paused"`
 	WaitingForParts   int64  `json:"waiting_for_parts,omitzero"`
+	StartingParts     bool   `json:"starting_parts,omitzero"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
