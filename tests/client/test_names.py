@@ -77,8 +77,8 @@ def test_every_class_of_the_reference_is_exported() -> None:
 def test_the_names_are_few_and_follow_httpx() -> None:
     assert len(coterie.__all__) < 35
     for name, each in vars(coterie.types).items():
-        # Like a task of Django, a function has both `put` and `aput`.
-        if inspect.isclass(each) and name != "JobFunction":
+        # Like a task of Django, a function or a flow has both `put` and `aput`.
+        if inspect.isclass(each) and name not in {"App", "Flow", "JobFunction"}:
             is_async = bool(inspect.getmembers(each, inspect.iscoroutinefunction))
             assert name.startswith("Async") == is_async, name
             assert not name.startswith("Sync")
@@ -89,7 +89,7 @@ def test_the_documentation_imports_only_public_names() -> None:
     text = "".join(file.read_text() for file in files)
     modules = set(re.findall(r"(?m)^\W*(?:from|import) (coterie[\w.]*)", text))
     assert modules - {"coterie"} <= {
-        f"coterie.{each}" for each in ("errors", "fencing", "testing", "types")
+        f"coterie.{each}" for each in ("django", "errors", "fencing", "testing", "types")
     }
     names = set(re.findall(r"\w+", " ".join(re.findall(r"from coterie import ([\w, ]+)", text))))
     assert names <= {*coterie.__all__, "otel"}

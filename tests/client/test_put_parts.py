@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from contextlib import suppress
 from typing import Any
 
@@ -13,6 +14,7 @@ from coterie.client.rpc.parts import PartsEncoder
 from coterie.client.rpc.retry import REPEAT_MS_MAX
 from coterie.errors import CoterieError, MemoryFull, NestedGroup
 from coterie.testing import VirtualCluster
+from tests.django.working import until as wait_until
 from tests.polling import until
 
 ADD = "POST /v1/jobs/{job}/parts"
@@ -74,7 +76,31 @@ def test_a_block_that_catches_the_error_starts_no_part(coterie: VirtualCluster) 
         tube.put_parts([1], job=job.id, token=job.token)
         with suppress(NestedGroup):
             tube.put_parts([2], job=job.id, token=job.token, group="ann")
-    assert [(each.job, each.state, each.parts) for each in tube.jobs()] == [(job.id, "ready", None)]
+    [view] = tube.jobs()
+    assert (view.state, view.parts, view.last_error.type) == ("retrying", None, "NestedGroup")
+
+
+@pytest.mark.parametrize("is_own", [True, False])
+def test_a_handler_that_catches_the_error_fails(coterie: VirtualCluster, is_own: bool) -> None:
+    client = coterie.client()
+    tube = (client if is_own else coterie.client()).tube("albums")
+    tube.put("holiday", group="ann", max_failures=1)
+
+    def handle(job: Any) -> None:
+        tube.put_parts([1], job=job.id, token=job.token)
+        with suppress(NestedGroup):
+            tube.put_parts([2], job=job.id, token=job.token, group="ann")
+
+    worker = client.worker("albums", handle=handle)
+    working = threading.Thread(target=worker.run)
+    working.start()
+    try:
+        wait_until(lambda: tube.jobs(state="failed"))
+    finally:
+        worker.stop()
+        working.join()
+    [view] = tube.jobs()
+    assert (view.state, view.parts, view.last_error.type) == ("failed", None, "NestedGroup")
 
 
 def test_it_does_not_wait_for_memory(coterie: VirtualCluster) -> None:

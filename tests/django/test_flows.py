@@ -108,12 +108,12 @@ def test_the_last_step_runs_after_a_failure(backend: Any, own: Any) -> None:
     first = [backend.flow(part(own.square, -1)), part(own.square, 2)]
     result = backend.flow(first, part(own.square, 3), always=part(own.report)).enqueue()
     assert run(backend, result).return_value == [4]
-    assert own.seen[-1] == counts(5, 1, failed=2, cancelled=1)
+    assert own.seen[-1] == counts(4, 1, failed=1, cancelled=1)
 
 
 def test_a_task_returns_a_flow(backend: Any, own: Any, finished: list[Any]) -> None:
     result = run(backend, own.fan_out.enqueue(3))
-    assert (result.return_value, backend.progress(result.id)) == ([4], counts(5, 5))
+    assert (result.return_value, backend.progress(result.id)) == ([0, 1, 4], counts(4, 4))
     assert "fan_out" not in dict(finished)
     assert run(backend, own.fan_out.enqueue(0)).return_value == []
 

@@ -130,7 +130,7 @@ def test_newer_fields_of_records_are_not_in_snapshots(
     assert isinstance(reserved, Reserved)
     drive.one(DeleteJob(reserved.jobs[0].job, reserved.jobs[0].token))
     before = values_in([*drive.machine.dump()])
-    monkeypatch.setattr(record, "newer", {field: 2}, raising=False)
+    monkeypatch.setattr(record, "newer", {field: 2, **getattr(record, "newer", {})}, raising=False)
     with next_version():
         assert values_in([*drive.machine.dump()]) == before - count
 

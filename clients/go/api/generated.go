@@ -3807,8 +3807,8 @@ type OverridesNotAllowed struct {
 	Name string `json:"name"`
 }
 
-// PartCounts is a schema of the API. The numbers of the parts of a job. `total` grows when a part
-// starts its own parts, because these count too.
+// PartCounts is a schema of the API. The numbers of the parts of a job. When a part starts its own
+// parts, these count instead of it, so `total` can grow.
 type PartCounts struct {
 	Total     int64 `json:"total"`
 	Done      int64 `json:"done"`
@@ -3823,8 +3823,8 @@ type PartPage struct {
 	Next string    `json:"next,omitzero"`
 }
 
-// PartResult is a schema of the API. The result of a part that is done. A part with parts has the
-// `name` and the `result` of its last one.
+// PartResult is a schema of the API. The result of a part that is done. A part with parts is replaced
+// by those of its last step.
 type PartResult struct {
 	Name string `json:"name"`
 	// as a payload, or null
@@ -4336,7 +4336,7 @@ type RunView struct {
 	Failures int64 `json:"failures"`
 	// milliseconds
 	ReservedForMs   *int64      `json:"reserved_for_ms"`
-	CancelRequested bool        `json:"cancel_requested"`
+	CancelRequested bool        `json:"cancel_requested,omitzero"`
 	Parts           *PartCounts `json:"parts,omitzero"`
 }
 

@@ -322,7 +322,7 @@ class RunView(msgspec.Struct, frozen=True):
     `parts`: the progress of its parts. A reserved job that has them waits for them, and has no worker.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"parts": 2}
+    newer: ClassVar[Mapping[str, int]] = {"cancel_requested": 1, "parts": 2}
 
     job: JobId
     state: JobState

@@ -103,7 +103,8 @@ const CHANGES = {
     title: "Purge",
     done: "purged",
     right: "admin",
-    effect: "They are deleted, and a worker loses its reserved job. This cannot be undone.",
+    effect:
+      "They are deleted, a worker loses its reserved job, and the flow of a part is cancelled. This cannot be undone.",
   },
 };
 

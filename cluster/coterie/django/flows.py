@@ -49,7 +49,7 @@ def part(task: Any, /, *args: Any, **kwargs: Any) -> Part:
 def results_of(context: Any, task: Any) -> list[Any]:
     """In a part, return the return values of a task in the same flow, in the order of the parts.
 
-    Only successful parts have a value. A nested flow has its own values, and counts as its last part.
+    Only successful parts have a value. Of a nested flow, only those of its last step are included.
 
     Args:
         context: the first argument of a task with `takes_context`.
@@ -92,7 +92,7 @@ class Flow(BaseFlow):
     ) -> Any:
         """Enqueue the flow as one task, and return its `TaskResult`. Its return value will be that of the last part.
 
-        The options are those of `using`. They apply to that task, and not to its parts.
+        The options are those of `using`. They apply to that task; `priority` also to the parts that have none.
 
         Raises:
             InvalidTask: an option is invalid.
@@ -123,15 +123,20 @@ class Flow(BaseFlow):
         )
 
 
-def jobs_of(config: Config, queue: str, calls: Calls, *, in_group: bool) -> Iterator[PartJob]:
+def jobs_of(
+    config: Config, queue: str, priority: int, calls: Calls, *, in_group: bool
+) -> Iterator[PartJob]:
     """Yield some parts of a job; see `JobsOf`.
 
     Args:
         queue: the queue of that job. A nested flow stays there, because it is known to have a worker.
+        priority: that of the job, in the cluster's order. It applies to the parts that have none.
         in_group: whether that job, or one above it, has a group. It occupies the group until its parts are done, so they get none.
     """
     tube = config.tube(calls.options.get("queue", queue))
-    task = results.task_in(config, tube, -calls.options.get("priority", 0), Call(calls.name))
+    task = results.task_in(
+        config, tube, -calls.options.get("priority", 0) or priority, Call(calls.name)
+    )
     for arguments in calls.arguments:
         args, kwargs = (
             ([arguments], {})

@@ -217,7 +217,8 @@ def _run(sender: type, result: Any, parent: FlowInTest | None) -> None:
 
 def _parts_of(task: Any, flow: object) -> NewParts:
     """Expand the argument of a flow's task, or the return value of another task, as a worker does."""
-    jobs_of = partial(flows.jobs_of, task.get_backend().config, task.queue_name, in_group=False)
+    config, priority = task.get_backend().config, -task.priority
+    jobs_of = partial(flows.jobs_of, config, task.queue_name, priority, in_group=False)
     if isinstance(task, FlowTask):
         parts = expand_stored(flow, jobs_of)
     else:

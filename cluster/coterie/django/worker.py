@@ -134,7 +134,7 @@ class _Tasks:
         """Return the table for the parts of a job."""
         queue = job.tube.removeprefix(self._config.options.prefix)
         in_group = call.in_group or job.group is not None
-        return partial(flows.jobs_of, self._config, queue, in_group=in_group)
+        return partial(flows.jobs_of, self._config, queue, job.priority, in_group=in_group)
 
     def _running_result(self, job: Job, call: Call) -> Any:
         """Return the `TaskResult` of a task that starts; raise `LookupError` or `TypeError` if this version cannot run it."""

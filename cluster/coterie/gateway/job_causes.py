@@ -41,6 +41,9 @@ def explain(
         advice = f"after a fix, {_retry(job if job.state == FAILED else cause)}; finished parts do not run again"
     named = f'{subject} ("{cause.name}")' if cause.name else subject
     text = f'{named} in tube "{cause.tube.name}" {why}'
+    if (flow := store.flows.started(job.id)) is not None and flow.is_incomplete:
+        then = "go on with always" if flow.last_always > (flow.step or 0) else "be cancelled"
+        text += f"; another part was cancelled, so job {job.id} will then {then}"
     return JobExplained(job.id, part, cause.tube.name, reason, text, advice)
 
 
@@ -85,6 +88,12 @@ def _texts(job: Job, reason: WaitReason, now_ms: int) -> tuple[str, str]:
         return f"runs again in {_left(job, now_ms)},{after}", f"to start it now, {_retry(job)}"
     if reason == "delayed" and job.history is not None and job.history.waits_for_run:
         return "waits for another run of its schedule", f"to start it now, {_retry(job)}"
+    if reason == "delayed" and job.history is not None and job.history.releases:
+        advice = "that worker may lack its function, so look at its log"
+        return (
+            f"was postponed by a worker, and is ready in {_left(job, now_ms)}",
+            f"{advice}; to start it now, {_retry(job)}",
+        )
     if reason == "delayed":
         return f"is delayed for {_left(job, now_ms)}", f"to start it now, {_retry(job)}"
     if reason == "group":

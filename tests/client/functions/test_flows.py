@@ -118,11 +118,27 @@ def test_the_last_step_learns_of_a_failure(shop: Shop) -> None:
     assert shop.seen == [1, 2, ([4], counts(4, 1, failed=1, cancelled=1))]
 
 
-def test_a_nested_flow_has_its_own_results_and_counts_as_its_last_part(shop: Shop) -> None:
+def test_a_nested_flow_has_its_own_results_and_passes_on_those_of_its_last_step(shop: Shop) -> None:
     app, part = shop.app, shop.square.part
-    chains = [app.flow(part(n), part(n + 1)) for n in (1, 5)]
+    chains = [app.flow(part(n), [part(n + 1), part(n + 2)]) for n in (1, 5)]
     shop.run(app.flow(chains, app.flow(shop.report.part()), shop.report.part()).put(keep="1h"))
-    assert shop.seen[-2:] == [([], counts(1, 0)), ([4, 36], counts(9, 8))]
+    assert shop.seen[-2:] == [([], counts(1, 0)), ([4, 9, 36, 49], counts(8, 7))]
+
+
+def test_parts_without_a_priority_get_that_of_their_flow(shop: Shop) -> None:
+    app, square = shop.app, shop.square
+    parts = [square.part(1), square.using(priority=0).part(2), app.flow(square.part(3))]
+    app.flow(parts).put(priority=-5)
+    app.worker("shop", burst=True).run()
+    found = {job.body["n"]: job.priority for job in app.client.tube("photos").jobs()}
+    assert found == {1: -5, 2: 0, 3: -5}
+
+
+def test_a_generator_that_is_used_up_is_no_empty_step(shop: Shop) -> None:
+    parts = (shop.square.part(n) for n in range(3))
+    assert len([*parts]) == 3
+    with pytest.raises(ValueError, match="its generator was already used up"):
+        shop.app.flow(parts, shop.report.part())
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -170,7 +186,7 @@ def test_results_have_the_annotated_type(shop: Shop) -> None:
     first = [*map(measure.part, range(3)), dump.part(), lie.part()]
     shop.run(asyncio.run(app.flow(first, collect.part()).aput()))
     sizes = [None, Size(date(2027, 1, 1), 1), Size(date(2027, 1, 3), 3)]
-    assert shop.seen == [sizes, [b"\xff"], counts(7, 6)]
+    assert shop.seen == [sizes, [b"\xff"], counts(6, 5)]
     [failed] = app.client.tube("shop").jobs(name="collect")
     assert failed.last_error.message.startswith("lie: invalid result: Expected `int`")
 

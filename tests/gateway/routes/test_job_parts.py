@@ -112,6 +112,15 @@ async def test_explain_names_the_part_and_the_reason(api, reason):
     assert text in f"{body['text']} {body['advice']}"
 
 
+async def test_explain_names_a_postponed_part_and_the_coming_cancel(api):
+    job = start(api.node, count=2)
+    api.node.carry_out(ReleaseJob(*reserve(api.node, "pics"), delay_ms=HOUR_MS))
+    await api.call("DELETE", "/v1/jobs/3")
+    text = (await api.get(f"/v1/jobs/{job}/explain")).body["text"]
+    assert text.startswith('part 2 in tube "pics" was postponed by a worker')
+    assert text.endswith("another part was cancelled, so job 1 will then be cancelled")
+
+
 async def test_explain_finds_a_part_of_a_part_behind_a_failed_job_of_its_group(api):
     node = api.node
     node.carry_out(SetTube("pdf", group_limit=1))

@@ -3,6 +3,7 @@
 import os
 import signal
 import sys
+from contextlib import suppress
 
 JOBS = []
 
@@ -60,3 +61,14 @@ def dies_once():
 
         call.SomeParts = dying
     return flow_of([("length", "a")], [("length", "bc")])
+
+
+@job
+def ignores_a_refusal():
+    import coterie
+    from coterie.client.rpc.function_call import current_call
+
+    held = current_call().held
+    with coterie.Client() as client, suppress(coterie.errors.BadRequest):
+        client.tube("photos").put_parts([1], job=held.id, token=held.token)
+        client.tube("photos").put_parts([2], job=held.id, token=held.token, group="x" * 9_999)

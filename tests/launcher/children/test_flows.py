@@ -45,3 +45,11 @@ def test_a_refusal_gives_the_job_up(project: Project, coterie: VirtualCluster) -
     assert (view.state, view.last_error.type) == ("failed", "UpgradeNotFinished")
     if project.kind == "django":
         assert [name for name, _ in project.events()] == ["FAILED"]
+
+
+def test_a_child_that_catches_a_refusal_starts_no_part(project: Project) -> None:
+    project.load(flow_functions)
+    job = project.put("ignores_a_refusal")
+    project.burst()
+    view = project.tube.job(job)
+    assert (view.parts, view.last_error.type) == (None, "BadRequest")

@@ -27,13 +27,13 @@ class Plain:
     stops: bool = False
     parts: list[Plain] = field(default_factory=list)
     passed: list[Plain] = field(default_factory=list)
-    result: bytes | None = None
+    results: list[bytes] = field(default_factory=list)
     below: Counter[str] = field(default_factory=Counter)
 
     def counts(self) -> Counter[str]:
-        """Return the numbers of its parts at any depth, by state."""
+        """Return the numbers of the parts at any depth that have no parts themselves, by state."""
         parts = [] if self.state == "running" else self.passed + self.parts
-        own = Counter(part.state for part in parts)
+        own = Counter(part.state for part in parts if not part.counts())
         return sum([part.counts() for part in parts], self.below + own)
 
     def end(self, state: str) -> None:
@@ -89,7 +89,8 @@ class Plain:
                     part.state = "ready"
         else:
             self.seen.add("nested done" if self.parent else "done")
-            self.result, self.below = self.parts[-1].result, self.counts()
+            last = [part for part in self.parts if part.step == self.parts[-1].step]
+            self.results, self.below = [one for part in last for one in part.results], self.counts()
             self.end("done")
 
     def _become(self, state: str, rule: str) -> None:
@@ -113,7 +114,7 @@ class Plain:
                 self.parts.remove(part)
                 part.parent, part.state = None, part.state.replace("stored", "cancelled")
                 copy = Plain(
-                    part.name, self.seen, part.state, result=part.result, below=part.counts()
+                    part.name, self.seen, part.state, results=part.results, below=part.counts()
                 )
                 self.passed.append(copy)
             self.advance()

@@ -177,7 +177,7 @@ class Walk:
             plain.state = "waiting"
             plain.advance()
         else:
-            plain.result = plain.name
+            plain.results = [plain.name]
             plain.end("done")
 
     def compare(self) -> None:
@@ -193,7 +193,7 @@ class Walk:
                     *map(counts.__getitem__, ("done", "failed", "cancelled")),
                 )
                 results = [one.result for one in self.store.flows.of_job[view.job].results.values()]
-                assert results == [part.result for part in parts if part.state == "done"]
+                assert results == [one for part in parts for one in part.results]
             else:
                 assert view.parts is None
 

@@ -17,7 +17,7 @@ export interface PartOptions extends Pick<
   always?: boolean;
 }
 
-/** The result of a part that is done. A part with parts has the name and the result of its last one. */
+/** The result of a part that is done. A part with parts is replaced by those of its last step. */
 export interface PartResult<Result = unknown> {
   name: string | null;
   result: Result;

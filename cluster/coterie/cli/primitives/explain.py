@@ -114,7 +114,8 @@ VERB = Verb(
     examples=(
         "coterie explain $COTERIE_SESSION",
         "coterie explain $COTERIE_SESSION --want /locks/orders",
-        "coterie explain --job $(coterie jobs put reports monthly -o name)",
+        "JOB=$(coterie jobs put reports monthly -o name)",
+        "coterie explain --job $JOB",
     ),
 )
 command = command_alone(VERB)

@@ -12,9 +12,11 @@ class CurrentCall(Protocol):
     """The part of a call that code below its handler can use.
 
     Attributes:
+        held: its job, task or lock.
         limit_at_ms: when it reaches its time limit, by `now_ms`; None without one.
     """
 
+    held: Any
     limit_at_ms: int | None
 
     def save_result(self, result: object) -> None:

@@ -501,10 +501,10 @@ const resume = (tube) =>
   });
 
 /** @param {Api.JobView} job */
-const cancel = ({ job, tube, state, parts }) =>
+const cancel = ({ job, tube, state, parts, parent }) =>
   button({
     label: "Cancel job",
-    question: `Cancel job #${job}?`,
+    question: parent ? `Cancel job #${job}, and with it the flow of job #${parent}?` : `Cancel job #${job}?`,
     effect: parts
       ? `${STOPPING_PARTS} This cannot be undone.`
       : state === "reserved"

@@ -46,10 +46,14 @@ def show_results(context: ReadContext, request: ParsedRequest) -> ResultPage:
     """Return a page of the results of the parts of a job."""
     number, query = check_id(request.path["job"], "job"), request.query
     if (flow := context.machine.jobs.store.flows.of_job.get(number)) is None:
-        raise problem_of(JobNotFound(number))
+        problem = problem_of(JobNotFound(number))
+        problem.detail = (
+            f"there is no job {number} with parts; their results exist only until it has ended"
+        )
+        raise problem
     if flow.lacks_results:
         raise problem_of(ResultsNotStored(number))
-    # `after` counts the parts from 1, and their positions from 0.
+    # `after` is the first position of the page.
     candidates = (
         (str(one.position + 1), 1, one if query["name"] in {None, one.name or ""} else None)
         for one in map(flow.results.__getitem__, flow.results.irange(query["after"] or 0))

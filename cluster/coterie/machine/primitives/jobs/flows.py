@@ -9,11 +9,12 @@ from __future__ import annotations
 from bisect import insort
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import islice
 from operator import add
 from typing import ClassVar, Final, Literal
 
 import msgspec
-from msgspec.structs import astuple
+from msgspec.structs import astuple, replace
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
@@ -39,11 +40,14 @@ PARTS: Final = "parts"
 """The kind of the pending work of a flow, and of its memory."""
 
 COUNTED_DEPTH_MAX: Final = 8
-"""Deeper flows add their counts to those of their parent only at their end. Otherwise, a job that keeps adding itself
-as a part would take longer with each round."""
+"""Deeper flows add their counts to those of their parent only at their end, and pass on only one result. Otherwise, a job
+that keeps adding itself as a part would take longer with each round."""
 
 _FLOW_BYTES, _PART_BYTES, _RESULT_BYTES, _OPTIONS_BYTES = 3_500, 150, 250, 1_500
 """Memory of a flow with its hold, of the link to a part, of an empty result, and of options with their shape."""
+
+_RESULT_BITS: Final = 20
+"""The position of a result is that of its part, and then a number of these bits, because a part with parts has many."""
 
 _Sweep = Literal["", "retry", "cancel"]
 
@@ -90,14 +94,17 @@ class Flow:
         job: the id of its job; 0 once that job no longer waits for it.
         in_group: its job has a group, or is a part of one that has.
         depth: the number of flows above it.
-        counts: its progress, with that of the flows below it.
+        counts: its progress. The parts of a part count instead of that part.
         step: the step that has started last; None until the attempt has succeeded.
+        step_start: the position of the first part of that step.
         last_always: the last step that also starts after a failure.
         added, started: numbers of its own parts.
         failed: the number of its `parts` that are failed.
+        is_failed: its job is failed.
         is_incomplete: a part of the current step will never be done.
         sweep, cursor: what is still to be done to each of its `parts` after the one with this id.
         size: its memory.
+        last_lost: the position of the last part whose result is not stored.
         parts: the id and the position of each part that is a job now.
     """
 
@@ -108,16 +115,18 @@ class Flow:
     depth: int
     counts: PartCounts = field(default_factory=lambda: PartCounts(0, 0, 0, 0))
     step: int | None = None
+    step_start: int = 0
     last_always: int = -1
     added: int = 0
     started: int = 0
     failed: int = 0
+    is_failed: bool = False
     is_incomplete: bool = False
     sweep: _Sweep = ""
     cursor: int = 0
     size: int = 0
     result_bytes: int = 0
-    lacks_results: bool = False
+    last_lost: int = -1
     batches: list[Batch] = field(default_factory=list)
     parts: Numbers = field(default_factory=lambda: Numbers(PAIR_BYTES))
     results: SortedDict[int, Result] = field(default_factory=SortedDict)
@@ -126,6 +135,30 @@ class Flow:
     def is_busy(self) -> bool:
         """Whether one of its started parts is neither finished nor failed."""
         return self.failed < self.parts.size
+
+    @property
+    def lacks_results(self) -> bool:
+        """Whether a part is done whose result is not stored."""
+        return self.last_lost >= 0
+
+    @property
+    def replaces_job(self) -> bool:
+        """Whether its parts count instead of its job in the flows above it."""
+        return self.step is not None and self.depth <= COUNTED_DEPTH_MAX
+
+    def begin_step(self) -> None:
+        """Go on to the step of its first batch."""
+        self.step, self.step_start, self.is_incomplete = self.batches[0].step, self.started, False
+
+    def step_results(self) -> Iterator[Result]:
+        """Return the results of the current step, in order."""
+        return map(self.results.__getitem__, self.results.irange(self.step_start << _RESULT_BITS))
+
+    def position_of(self, part: int) -> int:
+        """Return the number of its parts that have started before the one with this id."""
+        entry = self.parts.at_least(part << ID_BITS)
+        assert entry is not None
+        return entry & ID_MASK
 
     def part_ids(self, after: int = 0) -> Iterator[int]:
         """Return the ids of its parts that are jobs now, in order. The parts must not change meanwhile."""
@@ -142,16 +175,18 @@ class _FlowRecord(Record):
     depth: int
     counts: PartCounts
     step: int | None
+    step_start: int
     last_always: int
     added: int
     started: int
     failed: int
+    is_failed: bool
     is_incomplete: bool
     sweep: _Sweep
     cursor: int
     size: int
     result_bytes: int
-    lacks_results: bool
+    last_lost: int
 
 
 class _LinksRecord(Record):
@@ -181,6 +216,10 @@ def _size_of(command: PutParts) -> int:
     size += len(large) * limits.UNPACKED_JOB_BYTES
     size += len(fixed) * _OPTIONS_BYTES + 3 * text_bytes(command.tube, *command.texts_inside())
     return size + GROUPS_BYTES * command.has_groups
+
+
+def _bytes_of(one: Result) -> int:
+    return _RESULT_BYTES + text_bytes(one.name) + len(one.result or b"")
 
 
 class Flows:
@@ -274,14 +313,13 @@ class Flows:
     def unlink(self, flow: Flow, part: int) -> int:
         """Let a job no longer be a part. Return its position."""
         self._core.budget.spend(ACTION // 2)
-        entry = flow.parts.at_least(part << ID_BITS)
-        assert entry is not None
-        flow.parts.remove(entry)
+        position = flow.position_of(part)
+        flow.parts.remove(part << ID_BITS | position)
         del self.of_part[part]
         self._charge(flow, -_PART_BYTES)
         if not flow.is_busy:
             self.wake(flow)
-        return entry & ID_MASK
+        return position
 
     def count(
         self, flow: Flow, total: int = 0, done: int = 0, failed: int = 0, cancelled: int = 0
@@ -294,32 +332,66 @@ class Flows:
             above.counts = PartCounts(*changed)
             above = self.of_part.get(above.job) if above.depth <= COUNTED_DEPTH_MAX else None
 
+    def start(self, flow: Flow) -> None:
+        """Note that the attempt of a flow has succeeded."""
+        flow.step = -1
+        self.count(flow, total=flow.added)
+        if flow.replaces_job and (parent := self.of_part.get(flow.job)) is not None:
+            self.count(parent, total=-1)
+
     def on_done(
         self, job: Job, name: str | None, result: bytes | None, is_text: bool | None
     ) -> None:
         """Count a job that is done, if it is a part. A delete is never refused, so its result may be left out."""
-        if (flow := self.of_part.get(job.id)) is None:
-            return
-        position, accounts = self.unlink(flow, job.id), self._core.accounts
-        self.count(flow, done=1)
-        size = _RESULT_BYTES + text_bytes(name) + len(result or b"")
-        more = size - OBJECT_BYTES["jobs"] - _PART_BYTES - len(job.body)
-        if flow.result_bytes + len(result or b"") > limits.PART_RESULTS_BYTES_MAX or (
-            more > 0
-            and accounts.quota
-            and accounts.refusal_to_add(flow.principal, PARTS, more, accounts.quota)
+        if (flow := self.of_part.get(job.id)) is not None:
+            position = self.unlink(flow, job.id)
+            self.count(flow, done=1)
+            freed = OBJECT_BYTES["jobs"] + _PART_BYTES + len(job.body)
+            self._store(flow, Result(flow.id, position, name, result, is_text), freed)
+
+    def pass_result(self, flow: Flow) -> bool:
+        """Move a result of the last step to the flow above. Return False if only that of the job itself is left."""
+        if (parent := self.of_part.get(flow.job)) is None:
+            return False
+        position, first = parent.position_of(flow.job), [*islice(flow.step_results(), 2)]
+        is_too_deep = flow.depth > COUNTED_DEPTH_MAX
+        if flow.last_lost >= flow.step_start or (is_too_deep and len(first) > 1):
+            parent.last_lost = max(parent.last_lost, position)
+        if is_too_deep or len(first) < 2:
+            return False
+        self._core.budget.spend(ACTION // 2)
+        one = flow.results.pop(first[0].position)
+        self._charge(flow, -(size := _bytes_of(one)))
+        self._store(parent, Result(parent.id, position, one.name, one.result, one.is_text), size)
+        return True
+
+    def _store(self, flow: Flow, one: Result, freed: int) -> None:
+        """Keep a new result, which has the position of its part, unless it exceeds a limit."""
+        size, accounts = _bytes_of(one), self._core.accounts
+        if (
+            len(flow.results) >= limits.PARTS_PER_JOB_MAX
+            or flow.result_bytes + len(one.result or b"") > limits.PART_RESULTS_BYTES_MAX
+            or (
+                size > freed
+                and accounts.quota
+                and accounts.refusal_to_add(flow.principal, PARTS, size - freed, accounts.quota)
+            )
         ):
-            flow.lacks_results = True
+            flow.last_lost = max(flow.last_lost, one.position)
             return
-        flow.results[position] = Result(flow.id, position, name, result, is_text)
-        flow.result_bytes += len(result or b"")
+        position = one.position << _RESULT_BITS | len(flow.results)
+        flow.results[position] = replace(one, position=position)
+        flow.result_bytes += len(one.result or b"")
         self._charge(flow, size)
 
     def on_failed(self, job: Job, sign: int) -> None:
         """Note that a job enters (1) or leaves (-1) the failed state."""
+        if (own := self.started(job.id)) is not None:
+            own.is_failed = sign > 0
         if (flow := self.of_part.get(job.id)) is not None:
             flow.failed += sign
-            self.count(flow, failed=sign)
+            if own is None or not own.replaces_job:
+                self.count(flow, failed=sign)
             self.wake(flow)
 
     def on_removed(self, job: Job) -> None:
@@ -333,17 +405,28 @@ class Flows:
     # The end of a flow.
 
     def abandon(self, job: Job) -> None:
-        """Cancel the parts of a job that no longer waits for them. The flows above it stop counting them."""
+        """Cancel the parts of a job that no longer waits for them. The flows above it count the job again instead."""
         if (flow := self.of_job.get(job.id)) is not None:
-            self._detach(flow, -1 if flow.depth <= COUNTED_DEPTH_MAX else 0)
+            if flow.replaces_job and (parent := self.of_part.get(job.id)) is not None:
+                self.count(parent, total=1, failed=flow.is_failed)
+                self.count(parent, *[-number for number in astuple(flow.counts)])
+            self._detach(flow)
 
-    def complete(self, flow: Flow) -> None:
-        """Separate a flow whose parts have all ended from its job. The flows above it keep its counts."""
-        self._detach(flow, 0 if flow.depth <= COUNTED_DEPTH_MAX else 1)
+    def complete(self, flow: Flow, *, is_done: bool) -> None:
+        """Separate a flow whose parts have all ended from its job, which ends next.
 
-    def _detach(self, flow: Flow, sign: int) -> None:
-        if sign and (parent := self.of_part.get(flow.job)) is not None:
-            self.count(parent, *[sign * number for number in astuple(flow.counts)])
+        The flows above it keep its counts, so take back in advance what the end of the job will count.
+        """
+        if (parent := self.of_part.get(flow.job)) is not None:
+            if flow.replaces_job:
+                self.count(parent, failed=flow.is_failed)
+            else:
+                self.count(parent, *astuple(flow.counts))
+                self.count(parent, total=-1)
+            self.count(parent, done=-is_done, cancelled=is_done - 1)
+        self._detach(flow)
+
+    def _detach(self, flow: Flow) -> None:
         del self.of_job[flow.job]
         flow.job = 0
         self.wake(flow)
