@@ -300,6 +300,7 @@ async def test_a_job_with_parts(api: Api, page: Page) -> None:
     await main.get_by_role("link", name=f"Show #{part}").click()
     await expect(main).to_contain_text(f"part of #{job}")
     await main.get_by_role("link", name=f"#{job}").click()
+    await expect(main.get_by_role("link", name=f"Show #{part}")).to_be_visible()
     await _act(main, "Cancel job", "and its parts are being cancelled")
 
 
