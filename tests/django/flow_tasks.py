@@ -50,3 +50,8 @@ def too_large() -> Any:
 @tasks.task(takes_context=True)
 def postpone(context: Any) -> None:
     context.job.release(delay="1h")
+
+
+@tasks.task(takes_context=True)
+def priority(context: Any) -> None:
+    seen.append(context.task_result.task.priority)

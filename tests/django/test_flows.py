@@ -82,6 +82,12 @@ def test_a_flow_has_one_result(backend: Any, own: Any, finished: list[Any]) -> N
     assert finished == [("square", "SUCCESSFUL")] * 3 + [("report", "SUCCESSFUL")]
 
 
+def test_parts_without_a_priority_get_that_of_their_flow(backend: Any, own: Any) -> None:
+    parts = part(own.priority), part(own.priority.using(priority=2))
+    run(backend, backend.flow(*parts, backend.flow(part(own.priority))).enqueue(priority=7))
+    assert own.seen == [7, 2, 7]
+
+
 def test_a_flow_is_put_with_its_transaction(backend: Any, own: Any) -> None:
     from coterie.django.models import OutboxTask
 

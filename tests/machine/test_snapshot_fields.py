@@ -16,7 +16,6 @@ from coterie.api.contract import COMMANDS
 from coterie.api.failures import Failure
 from coterie.api.indirect import RetireWorker
 from coterie.api.jobs import (
-    JobOptions,
     NewJob,
     PutJob,
     PutParts,
@@ -209,7 +208,7 @@ def fields_set(command: Command) -> set[Field]:
 def test_all_fields_survive_a_snapshot() -> None:
     """Each field of each command is set at least once in a command that changes the state."""
     unused = {command: set(fields) for command, fields in DEFAULTS.items()}
-    unused[PutParts] -= {(JobOptions, "at_ms"), (NewJob, "key")}  # A part cannot have these.
+    unused[PutParts] -= {(NewJob, "at_ms"), (NewJob, "key")}  # A part cannot have these.
     seen: set[tuple[object, Field, object]] = set()
     for number in range(RUNS_MAX):
         run = Run(random.Random(number))

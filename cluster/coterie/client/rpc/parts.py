@@ -45,7 +45,7 @@ class NewParts(NamedTuple):
 
 
 def check_number_of_parts(count: int) -> None:
-    """Raise `ValueError` if a job cannot have so many parts."""
+    """Raise `ValueError` if a job cannot have this number of parts."""
     if count > limits.PARTS_PER_JOB_MAX:
         raise ValueError(f"too many parts: more than {limits.PARTS_PER_JOB_MAX:,}; {_FEWER_PARTS}")
 
