@@ -627,17 +627,16 @@ def a_job_with_all_parts(s: State) -> None:
     for step in range(3):
         s.build(_add_parts(second, total, step, ttr_ms=HOUR, retry=jobs.Retry(1)))
     s.send([jobs.DeleteJob(second.job, second.token)], "that starts them")
-    held = iter(_reserved(s, "t", total))
+    held = _reserved(s, "t", total)
     result = bytes(limits.JOB_RESULT_BYTES_MAX)
-    s.send(
-        (jobs.DeleteJob(one.job, one.token, result) for one in islice(held, total // 4)), "of parts"
-    )
-    s.batches(jobs.DeleteJob(one.job, one.token) for one in islice(held, total // 4))
+    s.send((jobs.DeleteJob(one.job, one.token, result) for one in held[: total // 4]), "of parts")
+    s.batches(jobs.DeleteJob(one.job, one.token) for one in held[total // 4 : total // 2])
     for note in "before a step with always", "that fails the job":
-        *others, last = (jobs.FailJob(one.job, one.token) for one in held)
+        left = (one for one in held if one.job in s.machine.jobs.store.flows.of_part)
+        *others, last = (jobs.FailJob(one.job, one.token) for one in left)
         s.build(others)
         s.send([last], note)
-        held = iter(_reserved(s, "t", total))
+        held = _reserved(s, "t", total)
     s.send([jobs.KickJob(second.job)], "that retries its parts")
     s.send([jobs.CancelJob(second.job, running=True)], "of all parts")
 
