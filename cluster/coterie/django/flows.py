@@ -130,7 +130,7 @@ def jobs_of(
 
     Args:
         queue: the queue of that job. A nested flow stays there, because it is known to have a worker.
-        priority: that of the job, in the cluster's order. It applies to the parts that have none.
+        priority: the priority of that job, in the cluster's order. It applies to the parts that have none.
         in_group: whether that job, or one above it, has a group. It occupies the group until its parts are done, so they get none.
     """
     tube = config.tube(calls.options.get("queue", queue))
