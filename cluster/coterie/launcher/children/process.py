@@ -30,6 +30,7 @@ from coterie.launcher.children.messages import (
     Opened,
 )
 from coterie.launcher.processes import Deadlines, Guarded, Stopped, ending_of
+from coterie.net.small_reads import open_streams
 from coterie.version import __version__
 
 # The time between an interruption and SIGKILL. With the grace time, it is less than the 30 s of Kubernetes.
@@ -140,9 +141,7 @@ class ChildProcess:
         on_ready: Callable[[ChildProcess], None],
     ) -> None:
         """Run the process, and return when it has ended, and all processes that it has started have ended too."""
-        reader, writer = await asyncio.open_unix_connection(
-            sock=self._socket, limit=MESSAGE_BYTES_MAX
-        )
+        reader, writer = await open_streams(self._socket, limit=MESSAGE_BYTES_MAX)
         self._writer = writer
         listening = asyncio.create_task(self._listen(reader, on_ready))
         slow_start = asyncio.get_running_loop().call_later(SLOW_START_S, self._warn_if_not_ready)
