@@ -12,8 +12,15 @@ import pytest
 
 from coterie.api import limits
 from coterie.client.rpc.requests import path_of
+from coterie.gateway.events import watchers
 from coterie.gateway.events.matching import END, EntryEvents, Filter, event_fields, keys_of
-from coterie.gateway.events.watchers import CHUNK_BYTES_MAX, NOTIFY_EVERY_S, Hub, Watcher
+from coterie.gateway.events.watchers import (
+    CHUNK_BYTES_MAX,
+    FEW_WATCHERS,
+    NOTIFY_EVERY_S,
+    Hub,
+    Watcher,
+)
 from coterie.machine.kernel.entry import LogEntry
 from coterie.machine.kernel.events import Event, EventLog
 from coterie.machine.machine import Machine
@@ -241,6 +248,27 @@ async def test_nothing_is_examined_without_watchers() -> None:
     assert hub._timer.when() <= asyncio.get_running_loop().time() + NOTIFY_EVERY_S
     hub.leave(watcher)
     hub.close()
+
+
+@pytest.mark.parametrize(("streams", "is_prompt"), [(0, True), (1, True), (FEW_WATCHERS, False)])
+async def test_a_read_that_waits_is_woken_without_a_pause(
+    streams: int, is_prompt: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A job is reserved and done within milliseconds. Only many watchers make its result wait."""
+    monkeypatch.setattr(watchers, "NOTIFY_EVERY_S", 3_600)
+    loop, member = asyncio.get_running_loop(), Member([])
+    hub = Hub(cast(NodeApi, member), loop, watchers_max=1_000)
+    for _ in range(streams):
+        hub.enter(Filter((), None), None)
+    hub._notify()
+    hub._on_applied()
+    waiting = asyncio.create_task(hub.next_event(Filter((), None), "reader"))
+    await asyncio.sleep(0)
+    hub._on_applied()
+    assert hub._timer is not None
+    assert (hub._timer.when() < loop.time() + 1) == is_prompt
+    hub.close()
+    await waiting
 
 
 def _all(member: Member) -> list[tuple[int, list[Event]]]:

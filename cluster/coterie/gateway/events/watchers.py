@@ -32,6 +32,10 @@ from coterie.shares import EVERYBODY, FairQuota
 NOTIFY_EVERY_S: Final = 0.005
 """Minimum time between two examinations of new entries."""
 
+FEW_WATCHERS: Final = 32
+"""While a read waits, such as for the result of a job, each entry is examined at once if there are at most this many
+watchers. An examination visits all of them."""
+
 MATCHED_MAX: Final = 5_000
 """Maximum number of new events to match centrally. If there are more, wake all watchers."""
 
@@ -154,6 +158,7 @@ class Hub:
         self._unsubscribe = node.on_applied(self._on_applied)
         self._timer: asyncio.TimerHandle | None = None
         self._notified_at = float("-inf")
+        self._waiting_reads = 0
         self.seen = node.machine.index
         self.is_closing = False
         self.too_slow = 0
@@ -199,9 +204,13 @@ class Hub:
         """
         watcher = self.enter(wanted, None, owner)
         watcher.is_current = True
+        self._waiting_reads += 1
+        # `enter` has examined all entries, and the next one must not wait for an earlier timer.
+        self._cancel_timer()
         try:
             await watcher.woken.wait()
         finally:
+            self._waiting_reads -= 1
             self.leave(watcher)
 
     def entry(self, index: int, events: Sequence[Event]) -> EntryEvents:
@@ -221,17 +230,21 @@ class Hub:
         """End all streams."""
         self.is_closing = True
         self._unsubscribe()
+        self._cancel_timer()
+        self._wake_all()
+
+    def _cancel_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        self._wake_all()
 
     def _on_applied(self) -> None:
         """Schedule an examination of new entries, if there are watchers."""
         if not self._watchers:
             return
         if self._timer is None and not self.is_closing:
-            delay = self._notified_at + NOTIFY_EVERY_S - self._loop.time()
+            is_prompt = self._waiting_reads and len(self._watchers) <= FEW_WATCHERS
+            delay = 0.0 if is_prompt else self._notified_at + NOTIFY_EVERY_S - self._loop.time()
             self._timer = self._loop.call_later(max(0.0, delay), self._notify)
 
     def _notify(self) -> None:
