@@ -1,6 +1,6 @@
 // One screen of the jobs of a tube.
 //
-// A request examines about 5,000 jobs. A search that needs more runs once, in the background. The updates of the
+// A request examines about 1,000 jobs. A search that needs more runs once, in the background. The updates of the
 // page then read only the jobs that it has found, so an open tab does not keep the node busy.
 
 import { Problem, Reader } from "./api.js";

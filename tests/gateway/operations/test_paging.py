@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -37,3 +38,20 @@ def test_all_pages_are_the_whole_list(weights: dict[str, int], limit: int) -> No
 def test_a_large_row_has_its_own_page() -> None:
     """Even if it is larger than the limit."""
     assert page({"a": 10**9, "b": 1}, None, 10) == (["a"], "a")
+
+
+def test_rows_with_many_fields_end_a_page_earlier() -> None:
+    """A page of 1,000 jobs would be a slow read, after which the node rests."""
+    wide = msgspec.defstruct("Wide", [(f"field_{n}", int, 0) for n in range(25)])
+    narrow = msgspec.defstruct("Narrow", [("field", int, 0)])
+    rows, following = paging.page(((str(n), wide()) for n in range(1_000)), 1_000)
+    assert 100 < len(rows) < 500
+    assert following == str(len(rows) - 1)
+    assert paging.page(((str(n), narrow()) for n in range(1_000)), 1_000)[1] is None
+
+
+def test_a_search_and_its_rows_share_one_budget() -> None:
+    """The first row uses half of the page, so only half of the steps are left."""
+    candidates = ((str(n), 1, None if n else "row") for n in range(paging.STEPS_MAX))
+    _, following = paging.scan(candidates, str, limit=10, weight=lambda _: paging.WEIGHT_MAX // 2)
+    assert following == str(paging.STEPS_MAX // 2 - 1)

@@ -2,7 +2,7 @@
 
 An object can be large, such as a lock with ten thousand waiters, and a page is created without
 yielding to the event loop. A page therefore ends early if its objects have many entries or
-many bytes.
+many bytes. It must take much less than `time_share.SLOW_S`: after such a read, the node rests for five times as long.
 """
 
 from __future__ import annotations
@@ -27,6 +27,10 @@ BYTES_MAX = 1024 * 1024
 STEPS_MAX = 5_000
 """Maximum number of objects and sessions that a search checks for one page; takes about as long."""
 
+# The weight of one step of a search, and that of creating, converting and encoding one field of a row.
+_STEP_WEIGHT = WEIGHT_MAX // STEPS_MAX
+_FIELD_WEIGHT = 2
+
 
 def prefixes_of(query: Mapping[str, Any]) -> tuple[str, ...]:
     """Return the requested prefix, or those parts of it that the client may read, in order."""
@@ -48,7 +52,7 @@ def scan(
 ) -> tuple[list[T], str | None]:
     """Return a page of search results, and the key after which the search continues, if it does.
 
-    The page also ends after STEPS_MAX, even if it is empty.
+    The page also ends after STEPS_MAX, even if it is empty. The steps and the fields of the rows count as weight too.
 
     Args:
         candidates: the examined objects in order, each with its key, the steps that its check took, and the object if it matches.
@@ -59,18 +63,19 @@ def scan(
     rows: list[T] = []
     last, steps_left, weight_left, bytes_left = None, STEPS_MAX, WEIGHT_MAX, BYTES_MAX
     for key, steps, match in candidates:
-        if steps_left <= 0:
+        if steps_left <= 0 or weight_left <= 0:
             return rows, last
         if match is not None:
             if len(rows) == limit:
                 return rows, last
             row = view(match)
-            weight_left -= weight(row)
+            weight_left -= weight(row) + _FIELD_WEIGHT * _fields_of(row.__class__)
             bytes_left -= _json_bytes(row)
             if rows and (weight_left < 0 or bytes_left < 0):
                 return rows, last
             rows.append(row)
         last, steps_left = key, steps_left - steps
+        weight_left -= _STEP_WEIGHT * steps
     return rows, None
 
 
@@ -78,6 +83,11 @@ def _json_bytes(row: Any) -> int:
     """Return the size of a row in a response. Escapes can make a text six times as long."""
     convert = _converter(row.__class__)
     return len(encode_json(row if convert is None else convert(row)))
+
+
+@cache
+def _fields_of(kind: type) -> int:
+    return len(getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", ()))
 
 
 @cache
