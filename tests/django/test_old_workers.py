@@ -24,11 +24,13 @@ from coterie.django.compat import tasks
 def echo(context, text):
     return f"{text} {context.task_result.id}"
 
+@mock.patch("coterie.django.relay.Relay.claim_new", mock.Mock())
 @mock.patch("coterie.django.relay.Relay.put_new")
 def enqueue(_):
     for task in (echo.using(key="unique"), echo.using(key="latest", replace=True)):
         print({task.enqueue(text).id for text in ("first", "second")}.pop())
 
+@mock.patch("coterie.django.relay.Relay.claim_new", mock.Mock())
 @mock.patch("coterie.django.relay.Relay.put_new")
 def enqueue_flow(_):
     from coterie.django import part

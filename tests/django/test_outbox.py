@@ -44,8 +44,8 @@ def row_of(result: Any) -> Any:
 
 
 def crash() -> Any:
-    """Return a context in which the process seems to die after each commit."""
-    return mock.patch.object(relay.Relay, "put_new")
+    """Return a context in which the process seems to die after each commit, and has claimed no row."""
+    return mock.patch.multiple(relay.Relay, claim_new=mock.DEFAULT, put_new=mock.DEFAULT)
 
 
 def spy_on_requests() -> Any:
@@ -67,6 +67,90 @@ def test_a_task_leaves_no_row(shop: Any) -> None:
     shop.add.enqueue(1)
     atomic(shop.add.enqueue)(2)
     assert not table().exists()
+
+
+def statements(queries: CaptureQueriesContext) -> list[str]:
+    return [query["sql"].split()[0] for query in queries]
+
+
+@pytest.mark.parametrize("count", [0, 1, 3])
+def test_a_new_row_needs_no_commit_for_its_claim(shop: Any, enqueued: Enqueued, count: int) -> None:
+    """With a count of 0, there is one task outside of a transaction."""
+    shop.add.enqueue("first")
+    with CaptureQueriesContext(connection) as queries:
+        if count:
+            atomic(lambda: [*map(shop.add.enqueue, range(count))])()
+        else:
+            shop.add.enqueue(0)
+    assert "UPDATE" not in statements(queries)
+    assert (enqueued(), table().count()) == (["first", *range(count or 1)], 0)
+
+
+def test_a_row_that_a_dead_process_has_claimed_is_put_after_the_claim(
+    shop: Any, make: Any, enqueued: Enqueued
+) -> None:
+    with mock.patch.object(relay.Relay, "put_new"):
+        shop.add.enqueue(1)
+    make().relay.put_all()
+    assert enqueued() == []
+    table().update(claimed_until=PAST)
+    make().relay.put_all()
+    assert (enqueued(), table().count()) == ([1], 0)
+
+
+def test_a_row_is_not_claimed_if_another_callback_can_prevent_its_put(
+    shop: Any, make: Any, enqueued: Enqueued
+) -> None:
+    with pytest.raises(ZeroDivisionError), atomic():  # noqa: PT012 - the commit raises
+        connection.on_commit(lambda: 1 / 0)
+        shop.add.enqueue(1)
+        shop.add.enqueue(2)
+    make().relay.put_all()
+    assert enqueued() == [1, 2]
+
+
+def test_a_claimed_row_is_not_put_after_its_rollback(shop: Any, enqueued: Enqueued) -> None:
+    """Django keeps the callbacks after the rollback to a savepoint that is not an `atomic` block."""
+    with atomic():
+        shop.add.enqueue(1)
+        savepoint = connection.savepoint()
+        shop.add.enqueue(2)
+        connection.savepoint_rollback(savepoint)
+        shop.add.enqueue(3)
+    assert (enqueued(), table().count()) == ([1, 3], 0)
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_a_claim_can_expire_in_a_long_transaction(
+    shop: Any, enqueued: Enqueued, monkeypatch: pytest.MonkeyPatch, is_taken: bool
+) -> None:
+    monkeypatch.setattr(relay, "RENEW_MS", -1)
+    with atomic():
+        shop.add.enqueue(1)
+        # A worker can take the row between the commit and its callbacks.
+        taken = {"claim": "other", "claimed_until": FUTURE}
+        table().update(**taken if is_taken else {"claimed_until": PAST})
+    assert (enqueued(), table().count()) == (([], 1) if is_taken else ([1], 0))
+
+
+def test_claimed_and_other_rows_of_a_commit_share_a_request(
+    shop: Any, make: Any, enqueued: Enqueued
+) -> None:
+    make(GROUP_ARGUMENT="tenant")
+    with spy_on_requests() as spy, atomic():
+        for number, tenant in enumerate([None, 7, None]):
+            shop.add.enqueue(number, tenant=tenant)
+    assert (spy.call_count, enqueued(), table().count()) == (1, [0, 1, 2], 0)
+
+
+def test_a_pause_before_the_commit_frees_the_rows(shop: Any, make: Any, enqueued: Enqueued) -> None:
+    backend = make()
+    with atomic():
+        shop.add.enqueue(1)
+        outbox.PAUSES.add(backend.client, relay.PAUSE_MS)
+    assert (enqueued(), table().get().claims) == ([], 0)
+    backend.relay.put_all()
+    assert enqueued() == [1]
 
 
 def test_a_cancel_does_not_find_a_task_in_the_outbox(shop: Any, make: Any) -> None:
@@ -117,8 +201,9 @@ def test_an_error_of_the_database_after_the_commit_is_not_raised(
             raise OperationalError
         return execute(sql, *more)
 
+    make(GROUP_ARGUMENT="tenant")
     with connection.execute_wrapper(refuse_updates):
-        shop.add.enqueue(1)
+        shop.add.enqueue(1, tenant=7)
     make().relay.put_all()
     assert enqueued() == [1]
 
@@ -200,7 +285,7 @@ def test_a_group_keeps_its_order_if_an_insert_returns_no_id(
 def test_an_idle_worker_only_reads(make: Any) -> None:
     with CaptureQueriesContext(connection) as queries:
         make().relay.put_all()
-    assert {query["sql"].split()[0] for query in queries} == {"SELECT"}
+    assert {*statements(queries)} == {"SELECT"}
 
 
 def test_the_relay_keeps_no_connection_from_the_tasks(make: Any) -> None:
@@ -235,8 +320,10 @@ def test_a_request_leaves_a_large_backlog_of_its_group_to_the_workers(
     with crash(), atomic():
         for number in range(relay.ROWS_MAX + 1):
             shop.add.enqueue(number, tenant=7)
-    shop.add.enqueue(0, tenant=7)
-    assert enqueued() == []
+    with atomic():
+        shop.add.enqueue(0)
+        shop.add.enqueue(0, tenant=7)
+    assert (enqueued(), table().exclude(claim="").count()) == ([], 0)
 
 
 def test_a_put_without_a_response_is_not_repeated(

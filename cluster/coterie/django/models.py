@@ -19,6 +19,7 @@ class OutboxTask(models.Model):
         claims: the number of claims that may have put the job, including the current one.
         claimed_until: no other process may claim the row before this time.
         error: the last refusal by the cluster.
+        claimed_ms: not a column. If this process has inserted the row with a claim for its put, when, by `now_ms`.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -32,6 +33,7 @@ class OutboxTask(models.Model):
     claims = models.IntegerField(default=0)
     claimed_until = models.DateTimeField(null=True)
     error = models.TextField(default="")
+    claimed_ms: int | None = None
 
     class Meta:
         """The indexes find the oldest rows of a tube and of a group."""

@@ -128,9 +128,14 @@ def _finds_table(connection: Any) -> bool:
         return bool(cursor.fetchone()[0])
 
 
+def all_rows(database: str) -> Any:
+    """Return the `QuerySet` of the table."""
+    return _model().objects.using(database)
+
+
 def rows_of(config: Config, database: str) -> Any:
     """Return the `QuerySet` of a backend's rows."""
-    return _model().objects.using(database).filter(backend=config.tube(config.alias))
+    return all_rows(database).filter(backend=config.tube(config.alias))
 
 
 def new_row(config: Config, job: KeyedJob, row_key: str | None, request: Request) -> Any:
@@ -154,12 +159,22 @@ def storable(text: str) -> str:
 
 def insert(database: str, row: Any) -> None:
     """Insert a row, and set its id."""
-    table = _model().objects.using(database)
+    table = all_rows(database)
     # MySQL does not return the id. Read it before the commit, after which a worker could delete the row.
     with transaction.atomic(database, savepoint=False):
         table.bulk_create([row])
         if row.id is None:
             row.id = table.values_list("id", flat=True).get(key=row.key)
+
+
+def keys_with_claim(database: str, claim: str, row_keys: list[str]) -> set[str]:
+    """Return those keys whose rows exist and have a claim. A `QuerySet` takes several times as long."""
+    key = connections[database].ops.quote_name("key")
+    places = ", ".join(["%s"] * len(row_keys))
+    query = f"SELECT {key} FROM coterie_outbox WHERE claim = %s AND {key} IN ({places})"  # noqa: S608 - the values are parameters
+    with connections[database].cursor() as cursor:
+        cursor.execute(query, [claim, *row_keys])
+        return {found for (found,) in cursor.fetchall()}
 
 
 def delete(database: str, claim: str, ids: Collection[int]) -> None:
@@ -190,7 +205,7 @@ def update(rows: Any, **changes: object) -> int:
 
 def free(database: str, claim: str, ids: Collection[int]) -> None:
     """End a claim that has put no job."""
-    claimed = _model().objects.using(database).filter(claim=claim)
+    claimed = all_rows(database).filter(claim=claim)
     for page in pages(sorted(ids), _IDS_MAX):
         update(claimed.filter(id__in=page), claim="", claimed_until=None)
 

@@ -5,6 +5,9 @@ The process that has enqueued a task tries this once, for a short time. Workers 
 A claim is a conditional UPDATE with an expiry, so no lock of the database is held during a put, and the rows of a
 dead process become free again. The rows of a group or a key are a *series*. It keeps its order, because a row is
 put only together with or after all older rows of its series, and because each batch is atomic.
+
+Most new rows are inserted with their claim, which saves a commit. The caller still waits for the DELETE. Without it,
+only the kept job would prevent a second run after a crash, and the cluster may drop that job at any time.
 """
 
 from __future__ import annotations
@@ -64,17 +67,29 @@ class Relay:
     def __init__(self, config: Config, client: Client) -> None:
         self._config, self._client = config, client
 
+    def claim_new(self, row: Any, token: str | None = None) -> None:
+        """Give a row its claim before it is inserted. Call `put_new` directly after its commit.
+
+        A row of a series gets none, because it may have to wait for older rows.
+
+        Args:
+            token: the claim of the earlier rows of its transaction.
+        """
+        if not keys.series_of(row) and self._client not in PAUSES:
+            row.claim, row.claims = token or secrets.token_hex(16), 1
+            row.claimed_until, row.claimed_ms = Now() + CLAIM, now_ms()
+
     def put_new(self, database: str, rows: list[Any]) -> None:
         """Put the rows of a commit, or leave them to the workers."""
         by_tube: defaultdict[str, list[Any]] = defaultdict(list)
         for row in rows:
             by_tube[row.tube].append(row)
         for tube, of_tube in by_tube.items():
-            if self._client in PAUSES:
-                return
             try:
                 for page in outbox.pages(of_tube, ROWS_MAX):
-                    self._put(database, page, ENQUEUE_TIMEOUT_MS)
+                    claim = _Claim(database, page, self._client, ENQUEUE_TIMEOUT_MS)
+                    if self._client in PAUSES or not self._put(database, page, claim):
+                        claim.release_new()
             except Exception as error:  # noqa: BLE001 - the caller's transaction is committed
                 if not isinstance(error, _REFUSALS):
                     PAUSES.add(self._client, PAUSE_MS)
@@ -144,8 +159,9 @@ class Relay:
             has_progress = False
             try:
                 for page in outbox.pages(free, ROWS_MAX):
+                    claim = _Claim(database, [], self._client, WORKER_TIMEOUT_MS)
                     # If another worker is faster, leave the tube to it until the next pass.
-                    if stop.is_set() or not self._put(database, page, WORKER_TIMEOUT_MS):
+                    if stop.is_set() or not self._put(database, page, claim):
                         break
                     has_progress = True
             except CoterieError as error:
@@ -178,43 +194,61 @@ class Relay:
         blocked = keys.series_in(waiting.values_list("group", "key", named=True))
         return [row for row in oldest if not _must_wait(row, blocked)]
 
-    def _put(self, database: str, page: list[Any], timeout_ms: int) -> bool:
+    def _put(self, database: str, page: list[Any], claim: _Claim) -> bool:
         """Put some rows of one tube, and the older rows of their series. Return whether any was free to be put.
 
         Raises:
             CoterieError: the tube accepts no jobs now, or the cluster is unreachable.
         """
-        rows = outbox.rows_of(self._config, database)
         # Not the ids: after a rollback, SQLite gives them to other rows.
         wanted = [row.key for row in page]
-        older = rows.filter(tube=page[0].tube, id__lt=page[-1].id)
         # An older row of a key can have another group, whose older rows are then needed too.
         found, searched = page, set[keys.Series]()
         while series := keys.series_in(found) - searched:
             searched |= series
+            older = outbox.rows_of(self._config, database)
+            older = older.filter(tube=page[0].tube, id__lt=page[-1].id)
             more = older.filter(keys.in_series(series)).exclude(key__in=wanted)
             found = list(more.values_list("group", "key", named=True)[: ROWS_MAX + 1])
             wanted += [row.key for row in found]
             if len(wanted) > len(page) + ROWS_MAX:
                 return False
-        return _Claim(rows.model.objects.using(database), wanted, self._client, timeout_ms).put()
+        return claim.put(wanted)
 
 
 class _Claim:
-    """One attempt to put some rows of a tube. It claims those that are free."""
+    """One attempt to put some rows of a tube. It claims those that are free.
 
-    def __init__(self, table: Any, row_keys: list[str], client: Client, timeout_ms: int) -> None:
-        self._client, self._timeout_ms = client, timeout_ms
-        token, self._renewed_ms = secrets.token_hex(16), now_ms()
-        wanted = table.filter(key__in=row_keys)
-        free = wanted.filter(_is_free())
-        outbox.update(free, claim=token, claims=F("claims") + 1, claimed_until=Now() + CLAIM)
-        self._token, self._claimed = token, wanted.filter(claim=token)
+    Args:
+        new: the rows that this process has just committed. If some were inserted with a claim, it continues that one.
+    """
+
+    def __init__(self, database: str, new: list[Any], client: Client, timeout_ms: int) -> None:
+        self._database, self._client, self._timeout_ms = database, client, timeout_ms
+        self._new = [row for row in new if row.claimed_ms is not None]
+        self._token = self._new[-1].claim if self._new else secrets.token_hex(16)
+        self._renewed_ms = self._new[0].claimed_ms if self._new else now_ms()
         self._series_with_invalid_row: set[keys.Series] = set()
         # The ids of the claimed rows that were not sent or were refused, and of those that are in the cluster.
         self._unsent: set[int] = set()
         self._done: set[int] = set()
         self._rows: list[Any] = []
+
+    def _claimed(self, ids: set[int]) -> Any:
+        return outbox.all_rows(self._database).filter(claim=self._token, id__in=ids)
+
+    def _take(self, row_keys: list[str]) -> None:
+        """Claim the free ones of some rows, and read all that have this claim."""
+        token = self._token
+        if len(self._new) == len(row_keys) and now_ms() - self._renewed_ms <= RENEW_MS:
+            # A rollback to a savepoint may have removed a row.
+            existing = outbox.keys_with_claim(self._database, token, row_keys)
+            self._rows = [row for row in self._new if row.key in existing]
+            self._unsent = {row.id for row in self._rows}
+            return
+        wanted = outbox.all_rows(self._database).filter(key__in=row_keys)
+        free = wanted.filter(_is_free())
+        outbox.update(free, claim=token, claims=F("claims") + 1, claimed_until=Now() + CLAIM)
         held_by_others: set[keys.Series] = set()
         # With ORDER BY, PostgreSQL may scan a table that has grown since its last statistics.
         for row in sorted(wanted.values_list(named=True), key=lambda row: row.id):
@@ -225,11 +259,17 @@ class _Claim:
             if not _must_wait(row, held_by_others):
                 self._rows.append(row)
 
-    def put(self) -> bool:
+    def release_new(self) -> None:
+        """Leave the rows that were inserted with this claim to the workers, without a put."""
+        if self._new:
+            self._release({row.id for row in self._new}, claimed_until=None)
+
+    def put(self, row_keys: list[str]) -> bool:
         """Put the jobs, delete their rows, and release the others. Return whether there was a row to put.
 
         A row whose put had no response stays claimed.
         """
+        self._take(row_keys)
         try:
             rows = self._one_for_each_key(self._not_in_cluster())
             for commands in batches.split([*map(_request_of, rows)]):
@@ -245,12 +285,12 @@ class _Claim:
 
     def _end(self, changes: dict[str, str]) -> None:
         if self._done:
-            outbox.delete(self._claimed.db, self._token, self._done)
+            outbox.delete(self._database, self._token, self._done)
         if unsent := self._unsent - self._done:
             self._release(unsent, claimed_until=None, **changes)
 
     def _release(self, ids: set[int], **changes: object) -> None:
-        outbox.update(self._claimed.filter(id__in=ids), claim="", claims=F("claims") - 1, **changes)
+        outbox.update(self._claimed(ids), claim="", claims=F("claims") - 1, **changes)
 
     def _not_in_cluster(self) -> list[Any]:
         """Return the rows whose job no earlier claim has put."""
@@ -283,7 +323,7 @@ class _Claim:
         kept = {survivor(each, _is_replacing).id for each in by_key.values()}
         # This includes the rows that were found: once their job is replaced, they would be put again.
         if needless := {row.id for row in self._rows} - kept:
-            outbox.delete(self._claimed.db, self._token, needless)
+            outbox.delete(self._database, self._token, needless)
             self._unsent -= needless
             self._done -= needless
         return [row for row in rows if row.id in kept]
@@ -322,7 +362,7 @@ class _Claim:
     def _call(self, request: Request) -> Response:
         """Send a request while the claim is valid."""
         if (now := now_ms()) - self._renewed_ms > RENEW_MS:
-            unsent = self._claimed.filter(id__in=self._unsent)
+            unsent = self._claimed(self._unsent)
             if outbox.update(unsent, claimed_until=Now() + CLAIM) < len(self._unsent):
                 raise Definite("the claim has expired, and another process has taken the rows")
             self._renewed_ms = now

@@ -31,6 +31,7 @@ from coterie.client.rpc.connection import LOG
 from coterie.django import keys, outbox
 from coterie.django.compat import signals
 from coterie.django.options import Config
+from coterie.django.relay import ROWS_MAX
 
 # How long a row stays claimed for the commit of another database.
 COMMIT_CLAIM = timedelta(seconds=30)
@@ -116,13 +117,36 @@ def add(backend: Any, row: Any, result: Any) -> None:
             _watch_commits(connections[alias])
             connections[alias].on_commit(task.finish)
         return
-    task.write(database)
-    if transactions or connections[database].get_autocommit():
+    connection = connections[database]
+    if transactions or connection.get_autocommit():
+        _claim_if_put_at_once(connection, task)
+        task.write(database)
         _THREAD.add(task)
-        connections[database].on_commit(task.finish)
+        connection.on_commit(task.finish)
     else:
         # Without autocommit, Django does not report the commit. A worker will find the row.
+        task.write(database)
         task.announce()
+
+
+def _claim_if_put_at_once(connection: Any, task: _Pending) -> None:
+    """Claim an unwritten row if it is in the first request after the commit.
+
+    An earlier callback of the application may raise or take long. A claim would then only delay the workers.
+    """
+    callbacks = connection.run_on_commit
+    if not callbacks:
+        task.backend.relay.claim_new(task.row)
+    elif len(callbacks) < ROWS_MAX:
+        previous = _task_of(callbacks[-1])
+        if previous and previous.row.claimed_ms is not None:
+            task.backend.relay.claim_new(task.row, previous.row.claim)
+
+
+def _task_of(callback: tuple[Any, ...]) -> _Pending | None:
+    """Return the task of an entry of `run_on_commit`; None if the application has added the entry."""
+    owner = getattr(callback[1], "__self__", None)
+    return owner if isinstance(owner, _Pending) else None
 
 
 @dataclass
@@ -190,8 +214,7 @@ def _watch_commits(connection: Any) -> None:
 def _commit(connection: Any, commit: Callable[[], None]) -> None:
     """Write the rows of the tasks that wait only for this commit, and then commit."""
     # A rollback to a savepoint has removed the callbacks of its tasks.
-    owners = (getattr(entry[1], "__self__", None) for entry in connection.run_on_commit)
-    tasks = [each for each in owners if isinstance(each, _Pending) and each.waits_for]
+    tasks = [each for each in map(_task_of, connection.run_on_commit) if each and each.waits_for]
     last = [task for task in tasks if task.waits_for == {connection.alias}]
     if not last or connection.in_atomic_block:
         # Inside an atomic block, Django refuses the commit.
