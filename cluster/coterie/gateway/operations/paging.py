@@ -69,7 +69,7 @@ def scan(
             if len(rows) == limit:
                 return rows, last
             row = view(match)
-            weight_left -= weight(row) + _FIELD_WEIGHT * _fields_of(row.__class__)
+            weight_left -= weight(row) + _FIELD_WEIGHT * _fields_of(row)
             bytes_left -= _json_bytes(row)
             if rows and (weight_left < 0 or bytes_left < 0):
                 return rows, last
@@ -85,9 +85,8 @@ def _json_bytes(row: Any) -> int:
     return len(encode_json(row if convert is None else convert(row)))
 
 
-@cache
-def _fields_of(kind: type) -> int:
-    return len(getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", ()))
+def _fields_of(row: object) -> int:
+    return len(row if isinstance(row, tuple) else getattr(row, "__struct_fields__", ()))
 
 
 @cache
