@@ -47,6 +47,11 @@ class OutboxTask(models.Model):
         )
 
     @classmethod
+    def columns_without_id(cls) -> list[str]:
+        """Return the columns of an INSERT. Each has the name of its attribute."""
+        return [field.attname for field in cls._meta.concrete_fields if not field.primary_key]
+
+    @classmethod
     def without_signals(cls, **values: object) -> Self:
         """Return an unsaved row. The constructor would send `pre_init` and `post_init`."""
         row: Self = cls.__new__(cls)

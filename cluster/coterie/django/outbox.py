@@ -15,12 +15,13 @@ import re
 from collections.abc import Callable, Collection, Hashable, Iterator
 from contextlib import nullcontext
 from datetime import timedelta
+from functools import cache
 from typing import Any, TypeVar
 
 import msgspec
 from django.apps import apps
 from django.db import connections, router, transaction
-from django.db.models import Q
+from django.db.models import Expression, Q
 from django.db.models.functions import Now
 
 from coterie.api.limits import NAME_BYTES_MAX
@@ -158,13 +159,32 @@ def storable(text: str) -> str:
 
 
 def insert(database: str, row: Any) -> None:
-    """Insert a row, and set its id."""
-    table = all_rows(database)
-    # MySQL does not return the id. Read it before the commit, after which a worker could delete the row.
-    with transaction.atomic(database, savepoint=False):
-        table.bulk_create([row])
-        if row.id is None:
-            row.id = table.values_list("id", flat=True).get(key=row.key)
+    """Insert a row, and set its id. `bulk_create` would spend more time on the statement than the database does."""
+    connection = connections[database]
+    names = row.columns_without_id()
+    places, parameters = [], []
+    for value in (getattr(row, name) for name in names):
+        place, more = _sql_of(database, value) if isinstance(value, Expression) else ("%s", [value])
+        places.append(place)
+        parameters += more
+    columns = ", ".join(map(connection.ops.quote_name, names))
+    query = f"INSERT INTO coterie_outbox ({columns}) VALUES ({', '.join(places)})"  # noqa: S608 - the values are parameters
+    with transaction.atomic(database, savepoint=False), connection.cursor() as cursor:
+        if connection.features.can_return_rows_from_bulk_insert:
+            cursor.execute(f"{query} RETURNING id", parameters)
+            [(row.id,)] = cursor.fetchall()
+        else:
+            # MySQL does not return the id. Read it before the commit, after which a worker could delete the row.
+            cursor.execute(query, parameters)
+            row.id = all_rows(database).values_list("id", flat=True).get(key=row.key)
+
+
+@cache
+def _sql_of(database: str, time: Any) -> tuple[str, list[Any]]:
+    """Return the SQL and the parameters of an expression such as `Now()`."""
+    query = all_rows(database).query
+    text, parameters = query.get_compiler(database).compile(time.resolve_expression(query))
+    return text, [*parameters]
 
 
 def keys_with_claim(database: str, claim: str, row_keys: list[str]) -> set[str]:
