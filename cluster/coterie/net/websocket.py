@@ -185,7 +185,7 @@ class FrameReader:
         """Number of bytes that were not returned yet."""
         return len(self._buffer) + len(self._fragments)
 
-    def feed(self, data: bytes) -> None:
+    def feed(self, data: bytes | memoryview) -> None:
         """Add received data."""
         self._buffer += data
 
@@ -218,10 +218,13 @@ class FrameReader:
         end = start + size
         if len(buffer) < end:
             return None
-        data = buffer[start:end]
         if is_masked:
+            data = buffer[start:end]
             _fastest_mask()(bytes(buffer[at:start]), data)
-        payload = bytes(data)
+            payload = bytes(data)
+        else:
+            # A response can be large, so copy it only once.
+            payload = bytes(memoryview(buffer)[start:end])
         del buffer[:end]
         if is_final and opcode != CONTINUATION:
             return opcode, payload
