@@ -477,13 +477,14 @@ def puts_of_many_jobs(s: State) -> None:
         s.send([jobs.PutJobs("t", (*plain, jobs.JobOptions(group="g")), tuple(mixed))], "mixed")
 
 
-@case(jobs.DeleteJobs)
-def deletes_of_kept_jobs_in_groups(s: State) -> None:
+@case(jobs.DeleteJobs, jobs.ReturnJobs)
+def deletes_and_returns_of_kept_jobs_in_groups(s: State) -> None:
     puts = s.build(map(_job, s.range(2_000)))
     reserved = s.build(jobs.ReserveJob(one.job) for one in puts)
     held = tuple((one.reservation.job, one.reservation.token) for one in reserved)
     most = limits.JOBS_PER_DELETE_MAX
-    s.send(jobs.DeleteJobs("t", held[at : at + most]) for at in range(0, len(held), most))
+    s.send(jobs.DeleteJobs("t", held[at : at + most]) for at in range(0, len(held), 2 * most))
+    s.send(jobs.ReturnJobs("t", held[at - most : at]) for at in range(len(held), 0, -2 * most))
 
 
 @case()

@@ -348,6 +348,17 @@ _JOBS: Final = (
         "POST /v1/jobs/<part>/delete",
         {"token": "<part_token>", "result": 640},
     ),
+    ExampleRequest(
+        "reserve the other part ahead",
+        "POST /v1/tubes/photos/reserve",
+        {"ahead": 1},
+        keep={"waiting": "jobs.0.job", "waiting_token": "jobs.0.token"},
+    ),
+    ExampleRequest(
+        "return it, because it has not started",
+        "POST /v1/tubes/photos/jobs/return",
+        {"jobs": [{"job": "<waiting>", "token": "<waiting_token>"}]},
+    ),
     ExampleRequest("list the results of the parts", "GET /v1/jobs/<album>/results"),
     ExampleRequest("list the remaining parts", "GET /v1/jobs/<album>/parts"),
     ExampleRequest("find the part that holds the job up", "GET /v1/jobs/<album>/explain"),

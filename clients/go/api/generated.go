@@ -1369,7 +1369,9 @@ func (o PutJobs) Request() (Request, *BatchDone) {
 // ReserveJobs is the operation POST /v1/tubes/{tube}/reserve. Reserve ready jobs of a tube, or wait
 // for one; the list is empty if there is none.
 //
-// With a session, the jobs return to their tubes when it ends.
+// With a session, the jobs return to their tubes when it ends. The last `ahead` of the `limit` jobs
+// are given only while each job of the response is reserved for the first time, and has no group, rate
+// or schedule. A request that has to wait gets none of these.
 type ReserveJobs struct {
 	Tube string `json:"-"`
 	// optional; see [Request]
@@ -1382,6 +1384,8 @@ type ReserveJobs struct {
 	Wait time.Duration `json:"wait,omitzero"`
 	// name of the worker, unique for its process; shown with its jobs
 	Worker string `json:"worker,omitzero"`
+	// number of the jobs in `limit` that would first wait in the worker; default: 0
+	Ahead int64 `json:"ahead,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -1410,8 +1414,10 @@ type ReserveFromTubes struct {
 	// maximum time to wait; default: do not wait
 	Wait time.Duration `json:"wait,omitzero"`
 	// name of the worker, unique for its process; shown with its jobs
-	Worker string   `json:"worker,omitzero"`
-	Tubes  []string `json:"tubes"`
+	Worker string `json:"worker,omitzero"`
+	// number of the jobs in `limit` that would first wait in the worker; default: 0
+	Ahead int64    `json:"ahead,omitzero"`
+	Tubes []string `json:"tubes"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -1564,6 +1570,23 @@ type DeleteJobs struct {
 // Request implements [Operation].
 func (o DeleteJobs) Request() (Request, *JobsDeleted) {
 	return Request{Method: "POST", Path: "/v1/tubes/{tube}/jobs/delete", Operation: "deleteJobs", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"tube", o.Tube}), new(JobsDeleted)
+}
+
+// ReturnJobs is the operation POST /v1/tubes/{tube}/jobs/return. Return reserved jobs of a tube that
+// have not started.
+//
+// This is not an attempt, and they keep their places. A job is cancelled instead if a put has replaced
+// it, or a client has requested that.
+type ReturnJobs struct {
+	Tube string `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string    `json:"-"`
+	Jobs           []HeldJob `json:"jobs"`
+}
+
+// Request implements [Operation].
+func (o ReturnJobs) Request() (Request, *JobsReturned) {
+	return Request{Method: "POST", Path: "/v1/tubes/{tube}/jobs/return", Operation: "returnJobs", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"tube", o.Tube}), new(JobsReturned)
 }
 
 // ReleaseJob is the operation POST /v1/jobs/{job}/release. Return a reserved job to its tube, ready
@@ -3431,6 +3454,12 @@ type JobsRetried struct {
 	Retried int64        `json:"retried"`
 	Left    int64        `json:"left"`
 	Blocked []BlockedJob `json:"blocked"`
+}
+
+// JobsReturned is a schema of the API. The number of `returned` jobs. The others were not reserved
+// under their tokens.
+type JobsReturned struct {
+	Returned int64 `json:"returned"`
 }
 
 // KeysFull is a schema of the API. There is no room for another Idempotency-Key, because none is older

@@ -62,12 +62,16 @@ class Budget:
         """Return whether the current request may take this many further steps."""
         return steps <= limits.STEPS_PER_REQUEST and self.left - steps >= self.floor
 
+    def end_of_loop(self, part: int = 2) -> float:
+        """Return the value of `left` at which `some` stops, if it begins now."""
+        return max(self.floor, self.left - limits.STEPS_PER_REQUEST // part)
+
     def some(self, items: Iterable[T], part: int = 2) -> Iterator[T]:
         """Yield items for a loop that may stop early, until it has used a part of the steps of a request.
 
         Each item costs a step, and there is at least one. Their number does not depend on other requests.
         """
-        end = max(self.floor, self.left - limits.STEPS_PER_REQUEST // part)
+        end = self.end_of_loop(part)
         for item in items:
             self.left -= 1
             yield item

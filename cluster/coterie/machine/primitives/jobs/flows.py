@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import add
-from typing import ClassVar, Final, Literal
+from typing import ClassVar, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec.structs import astuple, replace
@@ -80,6 +80,14 @@ class Result(Record, gc=False):
 
     flow: int
     position: int
+    name: str | None
+    result: bytes | None
+    is_text: bool | None
+
+
+class Output(NamedTuple):
+    """The last fields of a `Result`."""
+
     name: str | None
     result: bytes | None
     is_text: bool | None
@@ -339,15 +347,20 @@ class Flows:
         if flow.replaces_job and (parent := self.of_part.get(flow.job)) is not None:
             self.count(parent, total=-1)
 
-    def on_done(
-        self, job: Job, name: str | None, result: bytes | None, is_text: bool | None
-    ) -> None:
-        """Count a job that is done, if it is a part. A delete is never refused, so its result may be left out."""
+    def on_done(self, job: Job, output: Output) -> None:
+        """Count a job that is done, if it is a part."""
         if (flow := self.of_part.get(job.id)) is not None:
-            position = self.unlink(flow, job.id)
             self.count(flow, done=1)
-            freed = OBJECT_BYTES["jobs"] + _PART_BYTES + len(job.body)
-            self._store(flow, Result(flow.id, position, name, result, is_text), freed)
+            self._end_part(flow, job, output)
+
+    def _end_part(self, flow: Flow, part: Job, output: Output | None) -> None:
+        """Unlink a part that is done, or else has no output. A delete is never refused, so a result may be left out."""
+        position = self.unlink(flow, part.id)
+        if output is None:
+            flow.is_incomplete = True
+        else:
+            freed = OBJECT_BYTES["jobs"] + _PART_BYTES + len(part.body)
+            self._store(flow, Result(flow.id, position, *output), freed)
 
     def pass_result(self, flow: Flow) -> bool:
         """Move a result of the last step to the flow above. Return False if only that of the job itself is left."""
@@ -398,9 +411,8 @@ class Flows:
         """Note that a job is gone. If it is still a part, it was not done."""
         self.abandon(job)
         if (flow := self.of_part.get(job.id)) is not None:
-            self.unlink(flow, job.id)
             self.count(flow, cancelled=1)
-            flow.is_incomplete = True
+            self._end_part(flow, job, None)
 
     # The end of a flow.
 
@@ -412,18 +424,17 @@ class Flows:
                 self.count(parent, *[-number for number in astuple(flow.counts)])
             self._detach(flow)
 
-    def complete(self, flow: Flow, *, is_done: bool) -> None:
-        """Separate a flow whose parts have all ended from its job, which ends next.
+    def complete(self, flow: Flow, job: Job, output: Output | None) -> None:
+        """Separate a flow whose parts have all ended from its job, which ends next; without `output`, as cancelled.
 
-        The flows above it keep its counts, so take back in advance what the end of the job will count.
+        The flows above it count these parts instead of the job. So the job is no longer a part when it ends.
         """
-        if (parent := self.of_part.get(flow.job)) is not None:
-            if flow.replaces_job:
-                self.count(parent, failed=flow.is_failed)
-            else:
+        if (parent := self.of_part.get(job.id)) is not None:
+            if not flow.replaces_job:
                 self.count(parent, *astuple(flow.counts))
-                self.count(parent, total=-1)
-            self.count(parent, done=-is_done, cancelled=is_done - 1)
+                self.count(parent, total=-1, failed=-flow.is_failed)
+            parent.failed -= flow.is_failed
+            self._end_part(parent, job, output)
         self._detach(flow)
 
     def _detach(self, flow: Flow) -> None:

@@ -35,9 +35,9 @@ class Health(msgspec.Struct, gc=False):
     repeating: int = 0
     suspected: int = 0
 
-    def count_attempt(self, *, has_failed: bool) -> None:
+    def count_attempt(self, *, has_failed: bool, successes_before: int = 0) -> None:
         """Add the outcome of an attempt, and forget the oldest one."""
-        outcomes, full = self.outcomes << 1 | has_failed, 1 << ATTEMPTS_KEPT
+        outcomes, full = self.outcomes << 1 + successes_before | has_failed, 1 << ATTEMPTS_KEPT
         self.outcomes = outcomes if outcomes < full else full | outcomes % full
 
     def count_job(self, failures: int, sign: int, *, is_suspect: bool) -> None:

@@ -6,6 +6,7 @@ their jobs counts as their only one.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -54,25 +55,27 @@ class Workers:
             key not in self._loads or self._loads[key].suspects <= tube.suspects // _SUSPECTS_PART
         )
 
-    def add(self, reservation: Reservation, is_suspect: bool) -> None:
-        """Count a reservation, and mark it and the worker's other ones as shared."""
-        if (key := worker_of(reservation)) is None:
+    def add(self, reservations: Sequence[Reservation], is_suspect: bool) -> None:
+        """Count the reservations of a run, and mark them and the worker's other ones as shared."""
+        first = reservations[0]
+        if (key := worker_of(first)) is None:
             return
         if (load := self._loads.get(key)) is None:
-            load = self._loads[key] = _Load(None if reservation.is_shared else reservation)
-        else:
-            reservation.is_shared = True
+            load = self._loads[key] = _Load(None if first.is_shared else first)
+        load.reservations += len(reservations)
+        load.suspects += is_suspect
+        if load.reservations > 1:
+            for each in reservations:
+                each.is_shared = True
             if load.first is not None:
                 load.first.is_shared, load.first = True, None
-        load.reservations += 1
-        load.suspects += is_suspect
 
-    def remove(self, reservation: Reservation, is_suspect: bool) -> None:
-        """Undo `add`."""
+    def remove(self, reservation: Reservation, is_suspect: bool, count: int) -> None:
+        """Undo `add` for a run of this length, given its first reservation."""
         if (key := worker_of(reservation)) is None:
             return
         load = self._loads[key]
-        load.reservations -= 1
+        load.reservations -= count
         if not load.reservations:
             del self._loads[key]
         if is_suspect:
