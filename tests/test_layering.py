@@ -104,7 +104,8 @@ TABLE = (
     Row("cbor2", ("wire/",), "from cbor2 import loads"),
     # Only between the processes of one worker, on their own sockets.
     Row("pickle", ("launcher/children/failures.py",), "import pickle"),
-    Row("marshal", (), "import marshal"),
+    # It only compares two values by their bytes.
+    Row("marshal", ("client/functions/attributes.py",), "import marshal"),
     Row("shelve", (), "from shelve import open"),
     Row(
         "heapq",

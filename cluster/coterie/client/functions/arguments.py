@@ -29,7 +29,7 @@ from msgspec import inspect as types
 
 from coterie.api.schema.converting import prepare
 from coterie.api.schema.fields import printable
-from coterie.client.functions.attributes import lost_attribute
+from coterie.client.functions.attributes import is_plain_copy, lost_attribute
 from coterie.client.rpc.signatures import signature_of
 
 _MEMBERS = msgspec.json.Decoder(dict[str, msgspec.Raw])
@@ -224,6 +224,8 @@ def result_json_of(value: object) -> Any:
 
 def _lost_member(sent: Any, kept: Any) -> str | None:
     """Return the name of a member, at any depth, that only the first of two JSON values has."""
+    if sent == kept:
+        return None
     pairs: Iterable[tuple[Any, Any]] = ()
     if isinstance(sent, dict) and isinstance(kept, dict):
         if lost := sent.keys() - kept.keys():
@@ -301,6 +303,8 @@ def _first_change(sent: Any, arrived: Any, is_precise: Precision) -> tuple[Any, 
     if kind is type(arrived):
         if kind in _SCALARS:
             return None if sent == arrived else (sent, arrived)
+        if is_plain_copy(sent, arrived):
+            return None
     elif not is_precise and (isinstance(sent, Enum) or hasattr(kind, "_fields")):
         # An IntEnum equals its number, and a named tuple has the same items as a list. But the function
         # would miss their attributes, unless its annotation asks for the plain value.

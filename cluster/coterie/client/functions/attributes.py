@@ -6,6 +6,7 @@ default of the class, or from a cached property.
 
 from __future__ import annotations
 
+import marshal
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import is_dataclass
@@ -21,10 +22,36 @@ _MISSING = object()
 def lost_attribute(sent: object, arrived: object, fields: Collection[str]) -> str | None:
     """Return the name of an attribute that is not one of the fields, and has another value in the decoded object."""
     if type(sent) is type(arrived) and _has_fields(sent):
-        for name, value in _attributes_of(sent).items():
-            if name not in fields and not _is_same(value, getattr(arrived, name, _MISSING)):
+        for name, value in _attributes_of(sent, fields).items():
+            if not _is_same(value, getattr(arrived, name, _MISSING)):
                 return name
     return None
+
+
+def is_plain_copy(sent: object, arrived: object) -> bool:
+    """Return whether two values of one type certainly lose nothing: they contain only equal built-in values.
+
+    This runs in C, and so saves the walk through most large arguments.
+    """
+    old: Any = sent
+    new: Any = arrived
+    kind: Any = type(sent)
+    if _has_only_dict(kind):
+        old, new = vars(old), vars(new)
+    try:
+        # Later versions of the format also record which parts are one object.
+        return marshal.dumps(old, 2) == marshal.dumps(new, 2)
+    except ValueError:
+        return False
+
+
+@cache
+def _has_only_dict(kind: type) -> bool:
+    """Return whether a class is a dataclass whose instances have all their values in `__dict__`."""
+    bases = kind.__mro__[:-1]
+    return all(is_dataclass(each) and "__slots__" not in vars(each) for each in bases) and bool(
+        bases
+    )
 
 
 def _has_fields(value: object) -> bool:
@@ -35,14 +62,18 @@ def _has_fields(value: object) -> bool:
     )
 
 
-def _attributes_of(value: object) -> dict[str, Any]:
-    """Return the attributes in the dict and the slots of an object, without its caches."""
+def _attributes_of(value: object, without: Collection[str] = ()) -> dict[str, Any]:
+    """Return the attributes in the dict and the slots of an object, without its caches and some names."""
     kind: Any = type(value)
     found = dict(getattr(value, "__dict__", ()))
     for name, slot in _slots_of(kind).items():
         with suppress(AttributeError):
             found[name] = slot.__get__(value)
-    return {name: each for name, each in found.items() if not _is_cache(kind, name)}
+    return {
+        name: each
+        for name, each in found.items()
+        if name not in without and not _is_cache(kind, name)
+    }
 
 
 @cache
