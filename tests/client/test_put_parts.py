@@ -63,11 +63,15 @@ def test_no_part_is_added_twice(coterie: VirtualCluster) -> None:
         ("abc", "pass a list"),
     ],
 )
-def test_a_mistake_sends_nothing(coterie: VirtualCluster, bodies: Any, text: str) -> None:
+def test_a_mistake_fails_the_attempt_even_if_it_is_caught(
+    coterie: VirtualCluster, bodies: Any, text: str
+) -> None:
     tube, job = reserved(coterie, keep="1h")
-    with job, pytest.raises((TypeError, ValueError), match=text):
-        tube.put_parts(bodies, job=job.id, token=job.token)
-    assert (tube.job(job.id).state, tube.job(job.id).parts) == ("done", None)
+    with job:
+        tube.put_parts([1], job=job.id, token=job.token)
+        with pytest.raises((TypeError, ValueError), match=text):
+            tube.put_parts(bodies, job=job.id, token=job.token)
+    assert [(view.state, view.parts) for view in tube.jobs()] == [("retrying", None)]
 
 
 def test_a_block_that_catches_the_error_starts_no_part(coterie: VirtualCluster) -> None:

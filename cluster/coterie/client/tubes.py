@@ -17,9 +17,10 @@ import msgspec
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, wait_ms_of
 from coterie.api.schema.operations import PAGE_MAX
 from coterie.api.schema.settings import KEEP
-from coterie.client.jobs import AsyncJob, add_parts_by_token, reserve
+from coterie.client.jobs import AsyncJob, add_parts_by_token
 from coterie.client.leases.renewer import OnState
 from coterie.client.objects import BaseObject, Moment
+from coterie.client.reserving import reserve
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.job_selection import (
@@ -34,7 +35,7 @@ from coterie.client.rpc.job_selection import (
     find_jobs,
     purge_jobs,
 )
-from coterie.client.rpc.parts import PartsEncoder, check_number_of_parts
+from coterie.client.rpc.parts import NewParts, PartsEncoder, check_number_of_parts
 from coterie.client.rpc.payloads import (
     Default,
     Payload,
@@ -279,7 +280,7 @@ class AsyncTube(BaseObject):
         This waits for the `rate` of a role. In an outage, it tries for as long as this client holds the job; for the job of
         another client, until its timeout. No part is added twice.
 
-        If it raises a `CoterieError`, some of the parts may have been added, so do not call `job.done()`. If this client
+        If it raises an error, some of the job's parts are missing, so do not call `job.done()`. If this client
         holds the job, its `with` block or its worker then releases it, even if you catch the error.
 
         The other arguments are those of `put`, and apply to all parts. `delay` begins with their step.
@@ -304,21 +305,25 @@ class AsyncTube(BaseObject):
             >>> (await client.tube("albums").job(put.job)).parts.total
             2
         """
-        if isinstance(bodies, str | bytes | Mapping):
-            raise TypeError(f"bodies: {type(bodies).__name__}; pass a list, also for one part")
         checked_id(job)
-        check_number_of_parts(len(bodies))
-        options = part_options(
-            name, priority=priority, delay=delay, ttr=ttr, group=group, keep=keep,
-            max_failures=max_failures, retry_delay=retry_delay, retry_delay_max=retry_delay_max,
-        )  # fmt: skip
-        encoder = PartsEncoder()
-        encoder.begin_step(step, always=always)
-        for number, body in enumerate(bodies, 1):
-            encoder.add(self.name, body, options)
-            if not number % 100:
-                await asyncio.sleep(0)  # Leases have to be renewed in the meantime.
-        await add_parts_by_token(self._connection, job, token, encoder.finish())
+
+        async def encode() -> NewParts:
+            if isinstance(bodies, str | bytes | Mapping):
+                raise TypeError(f"bodies: {type(bodies).__name__}; pass a list, also for one part")
+            check_number_of_parts(len(bodies))
+            options = part_options(
+                name, priority=priority, delay=delay, ttr=ttr, group=group, keep=keep,
+                max_failures=max_failures, retry_delay=retry_delay, retry_delay_max=retry_delay_max,
+            )  # fmt: skip
+            encoder = PartsEncoder()
+            encoder.begin_step(step, always=always)
+            for number, body in enumerate(bodies, 1):
+                encoder.add(self.name, body, options)
+                if not number % 100:
+                    await asyncio.sleep(0)  # Leases have to be renewed in the meantime.
+            return encoder.finish()
+
+        await add_parts_by_token(self._connection, job, token, encode)
 
     async def job(
         self, job: int | None = None, *, key: str | None = None, wait: Length = 0

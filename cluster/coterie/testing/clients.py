@@ -125,6 +125,8 @@ class ClientLink:
 class _VirtualConnection(Connection):
     """A connection that a test can cut."""
 
+    is_virtual = True
+
     def __init__(self, link: ClientLink, url: str, *, policy: Policy | None, timeout_ms: int):
         super().__init__(
             url, policy=ONCE if policy is None else policy, timeout_ms=timeout_ms, clock=link.clock

@@ -54,10 +54,10 @@ def test_a_command_runs_for_each_job(shell: Shell) -> None:
     """The body is its input; exit code 0 deletes the job."""
     shell.run("jobs", "put", "mail", "one\n")
     shell.run("jobs", "put", "mail", stdin=b"\xff\n")
-    script = 'echo "$COTERIE_JOB $COTERIE_TUBE $COTERIE_ATTEMPT"; od -An -tx1'
+    script = 'echo "$COTERIE_JOB $COTERIE_TUBE $COTERIE_ATTEMPT $COTERIE_FAILURES"; od -An -tx1'
     code, out, err = run(*work(shell, "--count", "2", "--", "sh", "-c", script))
     assert (code, err) == (0, "")
-    assert out.split("\n")[:4] == ["1 mail 1", " 6f 6e 65 0a", "2 mail 1", " ff 0a"]
+    assert out.split("\n")[:4] == ["1 mail 1 0", " 6f 6e 65 0a", "2 mail 1 0", " ff 0a"]
     assert shell.line("coterie jobs peek mail").code == 1
 
 

@@ -115,6 +115,26 @@ async def test_a_job_and_its_lock_end_after_its_time_limit(
     assert len(taken) == 2
 
 
+async def test_the_time_limit_of_a_finished_job_does_not_end_it(
+    client: AsyncClient, other: Client, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Its delete waits for the block of the next job."""
+    taken = []
+
+    async def handle(job: Any) -> None:
+        if job.body == "blocks":
+            worker.stop()
+            block(2 * TTL_S)
+            taken.extend(other.tube(name).jobs(state="reserved"))
+
+    await client.tube(name).put("finished", ttr=TTL_S)
+    blocks = await client.tube(name).put("blocks", ttr=TTL_S)
+    worker = client.worker(name, handle=handle, concurrency=2, max_run_time=2)
+    await worker.run()
+    assert [(job.body, job.failures) for job in taken] == [("finished", 0)]
+    assert f'a thread renews job "{blocks.job}"' in caplog.text
+
+
 async def test_a_leader_that_blocks_is_replaced(
     client: AsyncClient, other: Client, name: str
 ) -> None:

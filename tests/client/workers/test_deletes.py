@@ -105,7 +105,7 @@ async def test_the_next_reserve_is_in_the_message_of_the_deletes(
 
 
 @pytest.mark.parametrize("concurrency", [1, 3])
-async def test_a_worker_holds_at_most_twice_its_concurrency(
+async def test_without_prefetch_a_worker_holds_two_jobs_for_each_slot(
     served: ServedNode, client: AsyncClient, concurrency: int
 ) -> None:
     """It continues while deletes are pending, and waits for them when it is stopped."""
@@ -116,7 +116,7 @@ async def test_a_worker_holds_at_most_twice_its_concurrency(
         handled.append(job)
 
     async with SlowDeletes(served.endpoint) as slow:
-        worker = slow.worker("t", handle=handle, concurrency=concurrency)
+        worker = slow.worker("t", handle=handle, concurrency=concurrency, prefetch=0)
         running = asyncio.create_task(worker.run())
         await until(lambda: slow.waiting == 2)
         # On the same connection, this follows any reserve that the worker has sent.
@@ -131,7 +131,7 @@ async def test_a_worker_holds_at_most_twice_its_concurrency(
     assert await job_count(client) == 10 - 2 * concurrency
 
 
-async def test_a_worker_reserves_no_job_without_free_capacity(
+async def test_without_prefetch_a_worker_reserves_only_for_free_slots(
     served: ServedNode, client: AsyncClient
 ) -> None:
     """Another worker can start it earlier."""
@@ -141,7 +141,8 @@ async def test_a_worker_reserves_no_job_without_free_capacity(
         if job.body == "slow":
             await asyncio.Future()
 
-    running = asyncio.create_task(client.worker("t", handle=handle, concurrency=2).run(grace=0))
+    worker = client.worker("t", handle=handle, concurrency=2, prefetch=0)
+    running = asyncio.create_task(worker.run(grace=0))
     await until(lambda: deletes_of(served))
     assert await job_count(client) == 3
     assert [each.limit for each in served.node.taken if type(each) is ReserveJobs] == [2, 1]

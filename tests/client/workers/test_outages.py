@@ -235,7 +235,7 @@ async def test_the_jobs_of_a_late_response_start_only_in_free_slots(
         async def call(self, request: Request, **options: Any) -> Response:
             response = await super().call(request, **options)
             if self.has_lost and request.path.endswith(shrinks_at):
-                worker._set_concurrency(2)
+                worker._intake.set_concurrency(2)
             elif not self.has_lost and len(response.body.get("jobs", ())) == 3 and request.wait_ms:
                 self.has_lost = True
                 raise Timeout("no response")

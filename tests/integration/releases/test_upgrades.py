@@ -120,6 +120,26 @@ class Users:
             assert ([line async for line in printed], await worker.wait()) == ([], 0)
 
 
+async def empty_a_backlog(cluster: Cluster, command: list[str]) -> None:
+    """Let a new worker run short jobs. It asks for some ahead, which the cluster may refuse."""
+    driver = await Driver.start(command, print)
+    try:
+        for members in (
+            {"do": "connect", "endpoints": cluster.endpoints, "timeout_ms": 120_000},
+            {"do": "put_many", "tube": "backlog", "count": 100, "sizes": [1]},
+            {"do": "put", "tube": "backlog", "body": "last"},
+            {"do": "work", "tube": "backlog", "concurrency": 1, "only": "last"},
+        ):
+            assert (await driver.reply(driver.send(members)))["code"] == "ok"
+        last = await driver.take({"event": "started"})
+        await driver.reply(driver.send({"do": "finish", "token": last["token"]}))
+        assert (await cluster.get("n1", f"/v1/jobs/{last['job']}?wait=1m")).status == 404
+        assert await driver.exit() == 0
+    finally:
+        driver.signal(signal.SIGKILL)
+        await driver.exit()
+
+
 DOUBLING_WORKER = """
 import coterie, sys
 with coterie.Client(sys.argv[1]) as client:
@@ -194,6 +214,8 @@ async def test_forward_back_forward_and_finish(release: str, tmp_path: Path) -> 
             await users.each_continues()
             for source in None, old, None:
                 await install(source)
+                for name in "new-python", "new-go", "new-typescript":
+                    await empty_a_backlog(cluster, drivers[name])
             assert "coterie upgrade finish" in (await cluster.run("status"))[1]
             await cluster.ask(
                 "n1", "POST", "/v1/tubes/flows/jobs", {"body": 0, "ttr": "1h", "keep": "1h"}

@@ -60,6 +60,11 @@ def healthy(value=None):
 
 
 @job
+def numbered(number):
+    note(str(number))
+
+
+@job
 def gated():
     note("started")
     wait_for("gate")

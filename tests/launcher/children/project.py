@@ -180,11 +180,22 @@ class Project:
 
     def put(self, function: str, arguments: dict[str, Any] | None = None, **options: Any) -> int:
         """Put a job, and return its id."""
-        body = arguments or {}
-        if self.kind != "app":
-            module = self._modules.get(function, "functions")
-            body = {"task": f"{module}.{function}", "kwargs": body}
+        body = self._body(function, arguments or {})
         return self.tube.put(body, name=function, **({"keep": "1h"} | options)).job
+
+    def put_many(self, function: str, arguments: list[dict[str, Any]], **options: Any) -> None:
+        """Put a job for each of the arguments."""
+        self.tube.put_many(
+            [self._body(function, one) for one in arguments], name=function, **options
+        )
+
+    def _body(self, function: str, arguments: dict[str, Any]) -> dict[str, Any]:
+        if self.kind == "app":
+            return arguments
+        return {
+            "task": f"{self._modules.get(function, 'functions')}.{function}",
+            "kwargs": arguments,
+        }
 
     def result(self, job: int) -> Any:
         """Return the return value of a job that is done."""

@@ -197,3 +197,43 @@ def test_jobs_are_complete_and_in_order_and_no_process_is_left(
                 assert nemesis.has_lost_the_result(run), f"a complete run was repeated: {own}"
     print(f"{len(jobs)} jobs, {len(runs)} runs, {repeated} repeated after a kill; {nemesis.sent}")
     print("outages in seconds:", [round(end - start, 1) for start, end in nemesis.outages])
+
+
+@needs_linux
+@pytest.mark.long
+@pytest.mark.alone
+@pytest.mark.parametrize("kind", KINDS)
+def test_short_jobs_are_done_and_few_run_twice(
+    coterie_fresh_cluster: ProcessCluster, tmp_path: Path, rng: random.Random, kind: str
+) -> None:
+    """The workers reserve these jobs ahead, and gather their outcomes."""
+    cluster = coterie_fresh_cluster
+    with Project(kind, tmp_path, cluster.client(), cluster.urls) as project:
+        project.variables |= {"RETRIES": "1000", "KILL_AFTER_MS": "3000"}
+        tube, total = project.tube, 0
+        tube.configure(max_failures=0, retry_delay="50ms", retry_delay_max="50ms")
+
+        def unfinished() -> int:
+            view = tube.show()
+            return view.ready + view.reserved + view.retrying + view.delayed
+
+        nemesis = Nemesis(project, cluster, rng)
+        for count in range(SIGNALS // 2):
+            numbers = range(total, total := total + max(0, 2_000 - unfinished()))
+            project.put_many("numbered", [{"number": each} for each in numbers], ttr=TTR_S)
+            time.sleep(rng.uniform(0, 1))
+            nemesis.strike()
+            if count % SIGNALS_PER_LEADER == SIGNALS_PER_LEADER // 2:
+                nemesis.replace_leader()
+        until(lambda: nemesis.restart() or not unfinished())
+        for worker in nemesis.workers:
+            worker.terminate()
+        until(lambda: not project.processes())
+        runs = Counter(text for text, _ in project.events() if text.isdigit())
+        assert tube.show().failed == 0
+
+    assert set(runs) == set(map(str, range(total)))
+    # Only a parent that is killed or frozen loses its outcomes. Any other signal repeats one job of each child.
+    lost_parents = nemesis.sent["parent KILL"] + nemesis.sent["parent STOP"]
+    assert runs.total() - total <= 64 * lost_parents + CONCURRENCY * nemesis.sent.total()
+    print(f"{total} jobs, {runs.total() - total} repeated; {nemesis.sent}")

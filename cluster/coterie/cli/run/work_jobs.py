@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 import click
 
-from coterie.api.limits import TRACEBACK_LENGTH_MAX
+from coterie.api.limits import JOBS_AHEAD_MAX, TRACEBACK_LENGTH_MAX
 from coterie.cli.primitives.jobs import TUBES
 from coterie.cli.support import exits
 from coterie.cli.support.completion import completer
@@ -87,8 +87,8 @@ Examples:
   coterie jobs work mail --count 1 -- sh -c 'echo "$COTERIE_JOB of $COTERIE_TUBE"; cat'
 
 The command gets the job's body as standard input, and the environment variables COTERIE_JOB,
-COTERIE_TUBE, COTERIE_FENCING_TOKEN and COTERIE_ATTEMPT. COTERIE_CREATED_AT and COTERIE_DUE_AT say when the job was
-put, and for when, such as 2026-03-01T08:00:00.000Z. The reservation is renewed while the command runs. The
+COTERIE_TUBE, COTERIE_FENCING_TOKEN and COTERIE_ATTEMPT. COTERIE_FAILURES counts the failures towards its limit.
+COTERIE_CREATED_AT and COTERIE_DUE_AT say when the job was put, and for when, such as 2026-03-01T08:00:00.000Z. The reservation is renewed while the command runs. The
 command and its process group are stopped before another worker can get the job, even if coterie itself
 was killed. Delivery is at least once: send the fencing token with each write. For the
 backoff and the limit of failures, see coterie jobs set.
@@ -96,6 +96,12 @@ backoff and the limit of failures, see coterie jobs set.
 Exit codes: see coterie --help
 """
 
+
+prefetch_option = click.option(
+    "--prefetch",
+    type=click.IntRange(0, JOBS_AHEAD_MAX),
+    help=f"Highest number of short jobs that are reserved ahead; 0 for none.  [default: {JOBS_AHEAD_MAX}]",
+)
 
 # The options that `jobs work` and `tasks work` share.
 working_options = stacked(
@@ -142,14 +148,18 @@ working_options = stacked(
 )
 @click.argument("tube", shell_complete=completer(TUBES))
 @working_options
+@prefetch_option
 @setting(
     "--on-error",
     click.Choice(["release", "fail"]),
     "release",
     "If the command fails: retry the job as its tube is set, or give it up.",
 )
-def command(tube: str, on_error: Literal["release", "fail"], **common: Any) -> None:
+def command(
+    tube: str, on_error: Literal["release", "fail"], prefetch: int | None, **common: Any
+) -> None:
     """Run COMMAND for each job of TUBE until SIGTERM or Ctrl-C."""
+    from coterie.client.workers.worker import setup_of
 
     def make_worker(client: AsyncClient, commands: CommandRunner, **limits: Any) -> AsyncWorker:
         async def handle(job: AsyncJob) -> Ended:
@@ -158,12 +168,16 @@ def command(tube: str, on_error: Literal["release", "fail"], **common: Any) -> N
                 "COTERIE_TUBE": job.tube,
                 "COTERIE_FENCING_TOKEN": str(job.token),
                 "COTERIE_ATTEMPT": str(job.attempt),
+                "COTERIE_FAILURES": str(job.failures),
                 "COTERIE_CREATED_AT": _rfc3339(job.created_at),
                 "COTERIE_DUE_AT": _rfc3339(job.due_at),
             }
             return await commands.run(job, environ, job.raw_body)
 
-        return client.worker(tube, handle=handle, on_error=on_error, **limits)
+        worker = client.worker(tube, handle=handle, on_error=on_error, **limits)
+        # The worker does not know how many commands are left.
+        setup_of(worker).limit(prefetch=0 if common["count"] else prefetch)
+        return worker
 
     work("coterie jobs work", make_worker, **common)
 

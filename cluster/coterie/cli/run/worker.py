@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from coterie.cli.run.work_jobs import grace_option
+from coterie.cli.run.work_jobs import grace_option, prefetch_option
 from coterie.cli.support import exits
 from coterie.cli.support.modules import imported
 from coterie.cli.support.options import Duration, Size, cluster_options
@@ -49,6 +49,7 @@ Exit codes: see coterie --help
     type=click.IntRange(1, 1_000),
     help="Number of jobs at the same time.  [default: 1]",
 )
+@prefetch_option
 @click.option(
     "--threads",
     is_flag=True,
@@ -93,6 +94,7 @@ def command(
     target: str,
     tubes: tuple[str, ...],
     concurrency: int | None,
+    prefetch: int | None,
     threads: bool,
     max_run_ms: int | None,
     max_jobs: int | None,
@@ -142,7 +144,7 @@ def command(
         raise click.UsageError(
             "--max-jobs-per-child and --max-memory-per-child need an app without --threads; use --max-jobs"
         )
-    _set_options(service, max_jobs, burst=burst, quiet=quiet)
+    _set_options(service, max_jobs, prefetch, burst=burst, quiet=quiet)
     worker_output.log_in_background()
     with exits.on_error("coterie worker"):
         _run(service, grace_ms)
@@ -183,7 +185,9 @@ def _service_for(
     )
 
 
-def _set_options(service: Any, max_jobs: int | None, *, burst: bool, quiet: bool) -> None:
+def _set_options(
+    service: Any, max_jobs: int | None, prefetch: int | None, *, burst: bool, quiet: bool
+) -> None:
     """Apply the options that only a worker of jobs has."""
     from coterie.client.sync.mixins import Handle, inner_of
     from coterie.client.workers.worker import AsyncWorker, setup_of
@@ -191,10 +195,12 @@ def _set_options(service: Any, max_jobs: int | None, *, burst: bool, quiet: bool
     inner = inner_of(service) if isinstance(service, Handle) else service
     if isinstance(inner, AsyncWorker):
         setup = setup_of(inner)
-        setup.limit(max_jobs=max_jobs, burst=burst)
+        setup.limit(max_jobs=max_jobs, burst=burst, prefetch=prefetch)
         setup.logs_each_job = not quiet
-    elif max_jobs or burst:
-        raise click.UsageError("--max-jobs and --burst are for jobs; a runner has tasks")
+    elif max_jobs or burst or prefetch is not None:
+        raise click.UsageError(
+            "--max-jobs, --burst and --prefetch are for jobs; a runner has tasks"
+        )
 
 
 @contextmanager

@@ -19,6 +19,10 @@ class CurrentCall(Protocol):
     held: Any
     limit_at_ms: int | None
 
+    @property
+    def has_returned(self) -> bool:
+        """Whether its handler has ended, even if a blocked event loop has not noticed that."""
+
     def save_result(self, result: object) -> None:
         """Make sure that the job is done with this result, whatever happens to the rest of the handler."""
 

@@ -29,7 +29,7 @@ SLOT = "~"
 LAST_POLL_EXTRA_MS = 250
 # Requests name sessions, grants and jobs in these members, or after these parts of their path.
 _BOUND_MEMBERS = ("session", "sessions", "token", "commands", "ids")
-_BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/jobs/delete", "/tickets/")
+_BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/jobs/delete", "/jobs/return", "/tickets/")
 _PLAIN = re.compile(r"[A-Za-z0-9_.~/-]*")
 
 R = TypeVar("R", bound="Result")

@@ -190,7 +190,7 @@ async def wait_for_functions(service: Service) -> None:
 
 def stop_on_signal(service: Service, grace: Length | None) -> None:
     """Stop with this grace time, or with the default for jobs. After a second signal, interrupt at once."""
-    running = len(service._last_supervisor.attempts) if service._last_supervisor else 0
+    running = len(service._last_supervisor.calls) if service._last_supervisor else 0
     event = "interrupting after a second signal" if is_repeated() else "stopping after a signal"
     LOG.info("%s: %s, %d in progress", service._name, event, running)
     grace = default_grace() if grace is None else grace

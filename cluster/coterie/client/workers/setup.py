@@ -8,6 +8,7 @@ from contextvars import Context, copy_context
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
+from coterie.api.limits import JOBS_AHEAD_MAX
 from coterie.client.jobs import AsyncJob
 from coterie.client.rpc.connection import Connection
 from coterie.client.workers.calls import Plan
@@ -57,6 +58,7 @@ class Setup:
             raises the error of an outage, the worker logs the outage, and calls it again.
         max_jobs: `run` returns after this number of attempts. Unlike after `stop`, errors still count as failures.
         is_burst: likewise, `run` returns when no job is ready or in progress.
+        prefetch: the highest number of jobs that wait in the worker; see `prefetch.py`.
         logs_each_job: log a line at the end of each attempt. Otherwise, only errors and interruptions have one.
     """
 
@@ -67,10 +69,17 @@ class Setup:
     delegate: Delegate | None = None
     max_jobs: int = sys.maxsize
     is_burst: bool = False
+    prefetch: int = JOBS_AHEAD_MAX
     logs_each_job: bool = False
 
-    def limit(self, *, max_jobs: int | None, burst: bool) -> None:
-        """Apply the options of a command, or raise `ValueError`."""
+    def limit(
+        self, *, max_jobs: int | None = None, burst: bool = False, prefetch: int | None = None
+    ) -> None:
+        """Apply the options of a worker or a command, or raise `ValueError`."""
+        if prefetch is not None:
+            if type(prefetch) is not int or not 0 <= prefetch <= JOBS_AHEAD_MAX:
+                raise ValueError(f"invalid prefetch: {prefetch!r}; use 0 to {JOBS_AHEAD_MAX}")
+            self.prefetch = prefetch
         if max_jobs is not None:
             if max_jobs < 1:
                 raise ValueError(f"invalid maximum of attempts: {max_jobs}; use 1 or more")

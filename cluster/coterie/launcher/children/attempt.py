@@ -38,7 +38,6 @@ from coterie.launcher.children.messages import (
     Question,
     Raised,
     SomeParts,
-    Started,
     Status,
     Touch,
     Work,
@@ -84,6 +83,7 @@ class ChildAttempt:
             await self._until(lambda: self._has_finished or child.ending is not None)
             # An interruption may have ended the function while its request was on the way.
             await self._until(lambda: not self._answers)
+            self._has_started = child.has_started()
             if self._has_started and not self._has_finished and child.was_stopped_by_guard:
                 self._note_kill()
             elif self.outcome is not None and self.outcome.is_provisional:
@@ -216,9 +216,7 @@ class ChildAttempt:
 
     def on_message(self, message: AboutJob) -> None:
         """Handle a message about the job."""
-        if isinstance(message, Started):
-            self._has_started = True
-        elif isinstance(message, SomeParts):
+        if isinstance(message, SomeParts):
             self._parts.requests.append(message.request)
         elif isinstance(message, Outcome):
             self.outcome, self._child.peak_bytes = message, message.peak_bytes

@@ -22,6 +22,7 @@ from coterie.launcher.children.messages import (
     INTERRUPT,
     NEVER,
     STACKS_VARIABLE,
+    STARTS_VARIABLE,
     AboutJob,
     Closed,
     Deadline,
@@ -93,6 +94,8 @@ class ChildProcess:
     deadline = Deadline()
     _writer: asyncio.StreamWriter | None = None
     _is_stopped = False
+    # After its end, what `has_started` would have returned.
+    _had_started: bool | None = None
 
     def __init__(self, connection: Connection, folder: Path):
         self._connection = connection
@@ -101,15 +104,14 @@ class ChildProcess:
         self._socket, theirs = socket.socketpair()
         # The application may have called `socket.setdefaulttimeout`.
         theirs.settimeout(None)
-        self._stacks_input, self._stacks_output = os.pipe()
-        os.set_blocking(self._stacks_input, False)
-        os.set_blocking(self._stacks_output, False)
-        os.set_inheritable(self._stacks_output, True)
+        self._stacks_input, self._stacks_output = _pipe()
+        self._starts_input, self._starts_output = _pipe()
         try:
             with theirs, theirs.makefile("rb") as stdin:
                 self.guard = Guarded(stdin, folder=folder)
         finally:
             os.close(self._stacks_output)
+            os.close(self._starts_output)
 
     @property
     def is_usable(self) -> bool:
@@ -122,6 +124,15 @@ class ChildProcess:
             self.guest.on_stop()
         self._is_stopped = True
         self.guard.update_deadlines()
+
+    def has_started(self) -> bool:
+        """Return whether it has taken a `Work` since the last call. If it dies before that, the job is not the cause."""
+        if self._had_started is not None:
+            return self._had_started
+        try:
+            return bool(os.read(self._starts_input, 1))
+        except BlockingIOError:
+            return False
 
     def ask_for_stacks(self) -> None:
         """Let it write its stacks, for `stacks`."""
@@ -158,6 +169,8 @@ class ChildProcess:
                     errors="replace"
                 )
         finally:
+            self._had_started = self.has_started()
+            os.close(self._starts_input)
             os.close(self._stacks_input)
             slow_start.cancel()
             writer.close()
@@ -184,7 +197,11 @@ class ChildProcess:
             with self.guard:
                 code = await self.guard.run(
                     words,
-                    {**environ, STACKS_VARIABLE: str(self._stacks_output)},
+                    {
+                        **environ,
+                        STACKS_VARIABLE: str(self._stacks_output),
+                        STARTS_VARIABLE: str(self._starts_output),
+                    },
                     deadlines=self._deadlines,
                     log=LOG.debug,
                     interruption=(INTERRUPT, KILL_AFTER_MS),
@@ -235,3 +252,12 @@ class ChildProcess:
                 self.stop()
         elif self.guest is not None:
             self.guest.on_message(message)
+
+
+def _pipe() -> tuple[int, int]:
+    """Return the ends of a pipe that never blocks, and into which a child can write."""
+    ours, theirs = os.pipe()
+    os.set_blocking(ours, False)
+    os.set_blocking(theirs, False)
+    os.set_inheritable(theirs, True)
+    return ours, theirs

@@ -42,6 +42,11 @@ class Command(BackendCommand):
             help="number of tasks at the same time, each in a child process (default: %(default)s)",
         )
         add(
+            "--prefetch",
+            type=int,
+            help="highest number of short tasks that are reserved ahead; 0 for none (default: 100)",
+        )
+        add(
             "--threads",
             action="store_true",
             help="run the tasks in threads of this process; this needs less memory, but only async tasks can be stopped",
@@ -99,7 +104,9 @@ class Command(BackendCommand):
             return
         worker = backend.worker(queues, options["concurrency"])
         setup = setup_of(inner_of(worker))
-        setup.limit(max_jobs=options["max_tasks"], burst=options["batch"])
+        setup.limit(
+            max_jobs=options["max_tasks"], burst=options["batch"], prefetch=options["prefetch"]
+        )
         setup.logs_each_job = not options["quiet"]
         if self._called_from_command_line:
             worker_output.log_in_background()
