@@ -14,7 +14,6 @@ GO_MODULES = {
 
 RULES = {
     "clients/typescript/src/api.ts": {"no-empty-object-type", "no-redundant-type-constituents"},
-    "clients/typescript/src/lease.ts": {"no-this-alias"},
     "clients/typescript/src/operations.ts": {"no-base-to-string"},
     "clients/typescript/src/platform/resolver.ts": {"no-misused-promises"},
     "clients/typescript/src/rpc/channel.ts": {"unbound-method"},

@@ -31,7 +31,7 @@ export type { ElectionOptions, Leader } from "./services/election.js";
 export type { PartOptions, PartResult } from "./services/parts.js";
 export type { RunnerOptions, Task } from "./services/runner.js";
 export type { Handler, Service } from "./services/service.js";
-export type { Job } from "./services/worker.js";
+export type { Job, WorkerOptions } from "./services/worker.js";
 export type { SessionOptions } from "./session-state.js";
 export type {
   Claim,

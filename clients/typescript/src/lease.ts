@@ -219,16 +219,36 @@ export class Hold {
 
   /** Return the object for the application: `members`, whose getters stay getters, with those of `Held`. */
   expose<Members extends object>(members: Members): Held & Members {
-    const hold = this;
-    const held = {
-      get signal() {
-        return hold.ended.signal;
-      },
-      get token() {
-        if (!hold.isHeld()) throw hold.ended.reason;
-        return hold.tokens[0]!;
-      },
-    };
-    return Object.defineProperties(members, Object.getOwnPropertyDescriptors(held)) as Held & Members;
+    return withHeld(members, this);
   }
 }
+
+/**
+ * Return a function that adds getters to an object, which compute their values from a source. All objects share these
+ * getters. With getters of their own, short jobs would spend a fifth of their time in the garbage collector.
+ */
+export function sharedGetters<Source, Values extends object>(reads: {
+  [Name in keyof Values]: (source: Source) => Values[Name];
+}): <Members extends object>(members: Members, source: Source) => Members & Readonly<Values> {
+  const key = Symbol();
+  const getters = Object.entries<(source: Source) => unknown>(reads).map(([name, read]) => {
+    function get(this: { [key]: () => Source }) {
+      return read(this[key]());
+    }
+    return [name, { get, enumerable: true, configurable: true }] as const;
+  });
+  return (members, source) => {
+    // A function, because a proxy such as that of Vue would wrap an object, and hide its private fields.
+    Object.defineProperty(members, key, { value: () => source });
+    for (const [name, getter] of getters) Object.defineProperty(members, name, getter);
+    return members as typeof members & Values;
+  };
+}
+
+const withHeld = sharedGetters<Hold, Held>({
+  signal: (hold) => hold.ended.signal,
+  token(hold) {
+    if (!hold.isHeld()) throw hold.ended.reason;
+    return hold.tokens[0]!;
+  },
+});

@@ -49,8 +49,8 @@ export class Scope implements Disposable {
     if (this.aborted) throw this.reason;
   }
 
-  abort(reason: unknown = new Error("aborted")): void {
-    this.abortWith(() => reason);
+  abort(reason?: unknown): void {
+    this.abortWith(() => (reason === undefined ? new Error("aborted") : reason));
   }
 
   /** Abort it with a reason that is made when it is first read. */

@@ -385,6 +385,12 @@ test("a failure in the client is not blamed on a node", { timeout: 20_000 }, asy
   assert.throws(() => new Client({ tls: { cert: "x", key: "x" } }), /invalid tls/);
 });
 
+test("a worker refuses an invalid prefetch", async () => {
+  await using client = new Client(patient);
+  for (const prefetch of [-1, 0.5, 101])
+    assert.throws(() => client.worker("a", () => {}, { prefetch }), /invalid prefetch: .*; use 0 to 100/);
+});
+
 test("the traceback of a job has the causes of its error", { timeout: 20_000 }, async () => {
   await using client = new Client({ ...patient, onError() {} });
   const { job } = await client.put("causes", "a");

@@ -167,7 +167,13 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
     }
     case "put_many":
       try {
-        return orderOf(await client.putMany(command.tube, bodiesOf(command), { keys: command.keys, signal }));
+        return orderOf(
+          await client.putMany(command.tube, bodiesOf(command), {
+            keys: command.keys,
+            ttrMs: command.ttr_ms,
+            signal,
+          }),
+        );
       } catch (error) {
         if (!(error instanceof PutIncompleteError)) throw error;
         return { failed: error.results.flatMap((each, at) => (each instanceof Error ? at : [])) };
@@ -185,10 +191,9 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         created_at_ms: job.createdAt.getTime(),
         due_at_ms: job.dueAt.getTime(),
       });
-      return start(
-        id,
-        client.worker(command.tube, (job) => handle(id, job, describe(job)), { concurrency, maxRunMs }),
-      );
+      const work = (job: Job) =>
+        command.only === undefined || job.body === command.only ? handle(id, job, describe(job)) : undefined;
+      return start(id, client.worker(command.tube, work, { concurrency, maxRunMs }));
     }
     case "run": {
       const options = {

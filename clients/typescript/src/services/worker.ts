@@ -1,26 +1,32 @@
-import type { Reservation, Reserved } from "../api.js";
+import type { Reservation } from "../api.js";
 import { isError, isProblem, PermanentError, stackOf } from "../errors.js";
-import { type Held, Hold, intervalMs, Lease } from "../lease.js";
+import { type Held, Hold, intervalMs, sharedGetters } from "../lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "../operations.js";
-import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
-import { poll } from "../rpc/waits.js";
-import { abortable, onAbort, Scope, settled, sleep } from "../signals.js";
+import { CLEAN_UP_MS } from "../rpc/connection.js";
+import { onAbort, Scope, settled, sleep } from "../signals.js";
 import { now } from "../time.js";
 import { ownTurn } from "../turns.js";
-import { attemptError, type Attempts, type Outcome } from "./attempts.js";
+import { attemptError, type AttemptOptions, type Attempts, type Outcome } from "./attempts.js";
 import { masked } from "./credentials.js";
 import { Deletes } from "./deletes.js";
+import { Intake } from "./intake.js";
 import { type PartOptions, Parts } from "./parts.js";
+import type { Unstarted } from "./prefetch.js";
 import { type Handler, HANDOVER_DELAY, type ServiceLoop } from "./service.js";
 
-const WAIT_MS = 10_000;
-const RESERVE_MAX = 100;
-const MARGIN_MAX_MS = 5000;
 /** A result has at most 16 KiB, and a byte can take six characters in JSON. */
 const RESULT_JSON_MAX = 6 * 16 * 1024 + 1024;
 const TRACEBACK_LENGTH_MAX = 4000;
 /** Makes the name of a worker unique in a browser, and in a container, where each start has the same small process id. */
 const START = `#${Math.random().toString(36).slice(2, 8)}`;
+
+export interface WorkerOptions extends AttemptOptions {
+  /**
+   * A worker of jobs that take less than 25 ms reserves up to this many ahead, each for at most 50 ms. With 0, it reserves
+   * only jobs that start at once, and a crash repeats fewer of them. Default and maximum: 100.
+   */
+  prefetch?: number;
+}
 
 /** An attempt at a job. Its reservation is renewed while the handler runs. */
 export interface Job<Body = unknown> extends Held {
@@ -55,82 +61,34 @@ export interface Job<Body = unknown> extends Held {
   putParts(tube: string, bodies: readonly unknown[], options?: PartOptions): Promise<void>;
 }
 
+const withCancel = sharedGetters<Scope, Pick<Job, "cancelRequested">>({
+  cancelRequested: (cancel) => cancel.aborted,
+});
+
 /** Reserve jobs whenever there is free capacity, and call the handler with each. */
 export async function work<Body>(
   loop: ServiceLoop,
   tubes: string[],
   handler: Handler<Job<Body>>,
   attempts: Attempts,
+  prefetch: number,
 ): Promise<void> {
   const { connection } = loop;
-  const running = new Map<Reservation, Promise<void>>();
-  /** The reservations of those whose handlers have succeeded. */
-  const deleting = new Set<Reservation>();
   /** The requests that end attempts. In an outage, they go on while new handlers run. */
   const ends = new Set<Promise<unknown>>();
   const deletes = new Deletes(connection);
   const { processName = "page" } = connection.platform;
   const worker = /:\d{4,}$/.test(processName) ? processName : processName + START;
-  /** Settled when the jobs of a reserve without a response are started or released. */
-  let late: Promise<unknown> | undefined;
+  const intake = new Intake({ loop, attempts, deletes, tubes, worker, prefetch, process });
 
-  async function reserve(signal: Scope): Promise<void> {
-    // The jobs of a late response need the free capacity.
-    if (late) await abortable(late, signal);
-    late = undefined;
-    // Short jobs end first, so that their deletes share a log entry with this reserve.
-    await deletes.endOfTurn();
-    // As many deletes as handlers may be in progress.
-    const busy = running.size - Math.min(deleting.size, attempts.free(0));
-    const limit = Math.min(attempts.free(busy), RESERVE_MAX);
-    if (limit === 0) return attempts.ended.sleep(Infinity, signal);
-    try {
-      const { body, firstSentAt } = await poll(connection, {
-        operation: (wait) => operation("reserveFromTubes", { tubes, limit, wait, worker }),
-        until: now() + WAIT_MS,
-        signal,
-        onAbandoned: (outcome) => {
-          late = connection.cleanUp(`find the jobs of ${loop.subject}`, startLate(outcome));
-        },
-      });
-      start(body.jobs, firstSentAt);
-    } catch (error) {
-      if (!isProblem(error, "withdrawn", "grant_ended")) throw error;
-    }
-  }
-
-  /** A handler may block the event loop, so all jobs get their leases first. */
-  function start(reservations: Reservation[], sentAt: number): void {
-    const cancels = reservations.map(() => new Scope());
-    const leases = Promise.all(reservations.map((each, at) => leaseOf(each, sentAt, cancels[at]!)));
-    reservations.forEach((reservation, at) => {
-      const attempt = leases.then((all) => process(reservation, all[at], cancels[at]!));
-      const onEnded = () => {
-        running.delete(reservation);
-        deleting.delete(reservation);
-        attempts.ended.wake();
-      };
-      running.set(reservation, attempt.finally(onEnded));
-    });
-  }
-
-  /** These jobs count for the rate of their tube. After a release, they might wait for a whole period. */
-  async function startLate(outcome: Promise<Result<Reserved>>): Promise<void> {
-    const { jobs } = (await outcome).body;
-    if (!loop.stopping.aborted) return start(jobs, -Infinity);
-    await Promise.allSettled(
-      jobs.map(({ job, token }) => connection.persist(operation("releaseJob", { job, token }))),
-    );
-  }
-
-  async function process(reservation: Reservation, lease: Lease | undefined, cancel: Scope): Promise<void> {
+  async function process({ reservation, lease, cancel, until }: Unstarted): Promise<void> {
     const { job: id, tube, token, name, key, attempt, failures, max_failures: maxFailures } = reservation;
     const subject = `job ${id} of "${tube}"`;
     let outcome: Outcome = { is: "postponed" };
     if (lease) {
       const hold = new Hold(lease, subject, [token]);
       let parts: Parts | undefined;
-      const job: Job<Body> = hold.expose({
+      const members = hold.expose({
         id,
         tube,
         name,
@@ -142,12 +100,10 @@ export async function work<Body>(
         attempt,
         failures,
         maxFailures,
-        get cancelRequested() {
-          return cancel.aborted;
-        },
         putParts: (...args: Parameters<Job["putParts"]>) =>
           (parts ??= new Parts(connection, id, hold)).put(...args),
       });
+      const job: Job<Body> = withCancel(members, cancel);
       const handleWithParts = async () => {
         const result = await handler(job);
         // A call that the handler has not awaited can be followed by another one.
@@ -157,14 +113,18 @@ export async function work<Body>(
       const ended = new Scope();
       onAbort(lease.ended, () => void (ended.aborted || renewAfterLoss(reservation, ended, cancel)));
       await ownTurn(connection.platform);
+      if (until !== undefined && loop.stopping.aborted) {
+        ended.abort();
+        lease.lose("the job was returned");
+        return intake.prefetch.giveBack([reservation]);
+      }
+      const startedAt = now();
       outcome = await attempts.run(loop, hold, handleWithParts, job, { cancel });
       ended.abort();
       // The release of a cancelled job ignores its delay, and would free its group at once. So let it expire.
       if (outcome.is === "running" && cancel.aborted) return lease.lose("the client is closed");
-      if (outcome.is === "done") {
-        deleting.add(reservation);
-        attempts.ended.wake();
-      } else if (outcome.is === "failed") {
+      if (outcome.is === "done") intake.onSucceeded(reservation, startedAt);
+      else if (outcome.is === "failed") {
         const isLast =
           outcome.error instanceof PermanentError || (maxFailures > 0 && failures + 1 >= maxFailures);
         connection.report(`${subject} ${isLast ? "has failed" : "is retrying"}`, outcome.error);
@@ -178,37 +138,6 @@ export async function work<Body>(
       });
     ends.add(ended);
     await settled(connection.cleanUp(`finish ${subject}`, ended), CLEAN_UP_MS);
-  }
-
-  /**
-   * Return the lease of a job, unless its handler must not start. A later cancel of the job aborts `cancel`.
-   * If the reserve has waited, it is unknown when the reservation began, and only a renewal makes it usable.
-   */
-  async function leaseOf(
-    { job, token, ttr_ms: ttlMs }: Reservation,
-    sentAt: number,
-    cancel: Scope,
-  ): Promise<Lease | undefined> {
-    const renewal = () => operation("touchJob", { job, token });
-    if (now() - sentAt >= intervalMs(ttlMs)) {
-      try {
-        const touched = await connection.send(renewal(), { signal: loop.stopping });
-        if (touched.body.cancel_requested) return undefined;
-        [ttlMs, sentAt] = [touched.body.expires_in_ms, touched.sentAt];
-      } catch (error) {
-        if (!loop.stopping.aborted) connection.report(`job ${job} is skipped`, error);
-        return undefined;
-      }
-    }
-    return new Lease(connection, {
-      subject: "the reservation",
-      ttlMs,
-      sentAt,
-      marginMaxMs: MARGIN_MAX_MS,
-      standbyMs: attempts.standbyMs,
-      renewal,
-      onRenewed: (touched) => touched.cancel_requested && cancel.abort(),
-    });
   }
 
   /**
@@ -272,7 +201,8 @@ export async function work<Body>(
   async function finish(subject: string, reservation: Reservation, outcome: Outcome): Promise<unknown> {
     const detailed = detailedEndOf(reservation, outcome);
     try {
-      if (detailed) return await deletes.endOfTurn().then(() => connection.persist(detailed));
+      const due = () => (outcome.is === "done" ? deletes.due() : deletes.endOfTurn());
+      if (detailed) return await due().then(() => connection.persist(detailed));
     } catch (error) {
       if (!isProblem(error, "bad_request", "too_large")) throw error;
       connection.report(`the result or the traceback of ${subject} cannot be stored`, error);
@@ -282,7 +212,6 @@ export async function work<Body>(
       : connection.persist(endOf(reservation, outcome));
   }
 
-  await loop.repeat(reserve);
-  await Promise.all(running.values());
+  await intake.run();
   await Promise.allSettled(ends);
 }
