@@ -241,28 +241,6 @@ func (c *Client) repeat(ctx context.Context, request api.Request) (*Response, er
 	}
 }
 
-// settle returns the outcome of a reserve that was abandoned, so that the caller can give back what
-// it was granted. withoutWait is the same request without its wait.
-func (c *Client) settle(ctx context.Context, request, withoutWait api.Request) (*Response, error) {
-	// If the cluster has not seen the key, this binds it, so that a late copy has no effect.
-	withoutWait.IdempotencyKey = request.IdempotencyKey
-	for failures := int64(0); ; failures++ {
-		began := time.Now()
-		response, err := c.insist(ctx, withoutWait)
-		if !errors.Is(err, api.ErrIdempotencyKeyReused) {
-			return response, err
-		}
-		// The request has an outcome, which a repeat returns at once. Or it is still in the queue:
-		// then the timeout cancels the repeat, which frees the key. A slow node gets more time.
-		short, cancel := context.WithTimeout(ctx, min(2*time.Since(began), attemptTimeout)+backoff(2*firstPause, c.config.Timeout, failures))
-		response, err = c.insist(short, request)
-		cancel()
-		if problem, ok := asError(err); !ok || problem.isFinal() {
-			return response, err
-		}
-	}
-}
-
 // A message is an encoded request.
 type message struct {
 	method, path, key string

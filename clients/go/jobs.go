@@ -4,8 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,6 +52,10 @@ type WorkerConfig struct {
 	// returns. If it still runs a minute later, the worker logs an error and takes no new jobs, and
 	// [Service.Run] returns an error when the other handlers have returned.
 	MaxRunTime time.Duration
+	// Prefetch limits the jobs that a worker reserves ahead, each for at most 50 ms. It does that only for
+	// jobs that take less than 25 ms. The default and the maximum is 100. With 0, which is new(int), it
+	// reserves only jobs that start at once, and a crash repeats fewer of them.
+	Prefetch *int
 }
 
 // NewWorker returns a service that reserves jobs, and calls handle for each in a goroutine. The
@@ -71,27 +73,33 @@ type WorkerConfig struct {
 // [Service.Shutdown] has stopped waiting.
 func (c *Client) NewWorker(config WorkerConfig, handle func(context.Context, *Job) error) *Service {
 	s := c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
-		(&worker{handlers: h, tubes: config.Tubes, handle: handle, done: make(chan doneJob, min(h.concurrency, reserveMax))}).run(ctx, accepting)
+		most := prefetchMax
+		if config.Prefetch != nil {
+			most = *config.Prefetch
+		}
+		if most < 0 || most > prefetchMax {
+			return fmt.Errorf("coterie: invalid Prefetch: %d; use 0 to %d", most, prefetchMax)
+		}
+		w := &worker{handlers: h, tubes: config.Tubes, handle: handle, done: make(chan doneJob, min(h.concurrency, reserveMax))}
+		(&intake{worker: w, prefetch: prefetch{worker: w, most: most}}).run(ctx, accepting)
 		return nil
 	})
 	s.isWorker = true
 	return s
 }
 
-const (
-	reserveMax = 1000
-	deleteMax  = 100
-	// resultJSONMax is the length of the largest result in JSON, where a byte can take six.
-	resultJSONMax = 6*16*1024 + 1024
-)
+// resultJSONMax is the length of the largest result in JSON, where a byte can take six.
+const resultJSONMax = 6*16*1024 + 1024
 
 type worker struct {
 	*handlers
 	tubes  []string
 	handle func(context.Context, *Job) error
 	done   chan doneJob
-	// The numbers of attempts before and after their deletes were sent.
+	// The numbers of attempts before and after their handlers have succeeded.
 	running, deleting atomic.Int64
+	// repeated counts the attempts that are not the first of their job. Such a job may kill this process.
+	repeated atomic.Int64
 	// starting counts the attempts that have not called their handlers yet.
 	starting, goroutines sync.WaitGroup
 }
@@ -101,78 +109,9 @@ type doneJob struct {
 	api.HeldJob
 	tube   string
 	result json.RawMessage
-}
-
-// run sends the deletes of each moment, and in the same write a reserve for the free capacity.
-func (w *worker) run(ctx, accepting context.Context) {
-	defer w.goroutines.Wait()
-	reserved, isReserving := make(chan []api.Reservation), false
-	var sent time.Time // of the reserve
-	for done := []doneJob(nil); ; {
-		done = w.collect(done)
-		running := int(w.running.Add(-int64(len(done))))
-		// As many deletes as handlers may be in progress.
-		limit := min(w.free(running+max(int(w.deleting.Add(int64(len(done))))-w.concurrency, 0)), reserveMax)
-		if isReserving || accepting.Err() != nil {
-			limit = 0
-		}
-		requests := deleteRequests(done)
-		together := inOneWrite(len(requests) + min(limit, 1))
-		for _, jobs := range requests {
-			spawn(&w.goroutines, func() { w.delete(together(ctx), jobs) })
-		}
-		if limit > 0 {
-			sent, isReserving = time.Now(), true
-			go func() { reserved <- w.reserveOrPause(together(accepting), limit) }()
-		}
-		if !isReserving && running == 0 && accepting.Err() != nil {
-			return
-		}
-		done = nil
-		select {
-		case job := <-w.done:
-			done = append(done, job)
-		case <-w.ended:
-		case jobs := <-reserved:
-			isReserving = false
-			w.running.Add(int64(len(jobs)))
-			for _, job := range jobs {
-				first := term{sent, milliseconds(job.TTRMs)}
-				w.starting.Add(1)
-				spawn(&w.goroutines, func() { w.process(ctx, job, first) })
-			}
-			w.starting.Wait() // Short jobs then end in the same moment.
-		}
-	}
-}
-
-// collect adds the jobs that are done. It lets other goroutines run for as long as that brings more.
-func (w *worker) collect(done []doneJob) []doneJob {
-	for len(done) < int(w.running.Load()) {
-		if runtime.Gosched(); len(w.done) == 0 {
-			break
-		}
-		for len(w.done) > 0 {
-			done = append(done, <-w.done)
-		}
-	}
-	return done
-}
-
-// deleteRequests returns the jobs of each request. They have the same tube, and a job with a result is alone.
-func deleteRequests(done []doneJob) (requests [][]doneJob) {
-	byTube := map[string][]doneJob{}
-	for _, job := range done {
-		if job.result == nil {
-			byTube[job.tube] = append(byTube[job.tube], job)
-		} else {
-			requests = append(requests, []doneJob{job})
-		}
-	}
-	for _, jobs := range byTube {
-		requests = slices.AppendSeq(requests, slices.Chunk(jobs, deleteMax))
-	}
-	return requests
+	took   time.Duration
+	// isUrgent means that its delete does not wait for others. For example, the next job of its group waits for it.
+	isUrgent bool
 }
 
 // delete sends one of the deleteRequests.
@@ -204,49 +143,6 @@ func (w *worker) logUnended(job int64, err error) {
 	w.client.config.Logger.Warn("coterie: cannot end an attempt; there may be another", "job", job, "error", err)
 }
 
-// reserveOrPause returns reserved jobs. After an error, it pauses, or fails the service.
-func (w *worker) reserveOrPause(ctx context.Context, limit int) []api.Reservation {
-	jobs, err := w.reserve(ctx, limit)
-	if err != nil && !isAny(err, api.ErrWithdrawn, api.ErrGrantEnded) {
-		if err := w.client.pauseAfter(ctx, err); err != nil {
-			w.fail(err)
-			<-ctx.Done() // The failure reaches it through goroutines.
-		}
-	}
-	return jobs
-}
-
-// reserve waits for jobs until ctx is done.
-func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, error) {
-	c := w.client
-	op := api.ReserveFromTubes{Tubes: w.tubes, Limit: int64(limit), Wait: pollMax, Worker: workerName()}
-	request, done := processSlots.withKey(requestOf(op), outcomeTimeout)
-	defer done()
-	response, err := c.send(ctx, request, attemptTimeout)
-	reserved, err := decode(response, err, new(api.Reserved))
-	if err == nil && ctx.Err() == nil {
-		return reserved.Jobs, nil
-	}
-	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
-	defer cancel()
-	if !isDefinite(err) {
-		op.Wait = 0
-		response, err := c.settle(cleanup, request, requestOf(op))
-		reserved, _ = decode(response, err, new(api.Reserved))
-	}
-	// These jobs count for the rate of their tube. After a release, they might wait for a whole period.
-	if reserved != nil && len(reserved.Jobs) > 0 && ctx.Err() == nil {
-		return reserved.Jobs, nil
-	}
-	// Jobs that no handler gets would otherwise wait for the end of their TTR.
-	if reserved != nil {
-		for _, job := range reserved.Jobs {
-			c.insist(cleanup, requestOf(api.ReleaseJob{Job: job.Job, Token: job.Token}))
-		}
-	}
-	return nil, err
-}
-
 // process runs an attempt at a job, given the term of its reservation.
 func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 	started := sync.OnceFunc(w.starting.Done)
@@ -269,7 +165,7 @@ func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 		}
 		return term{response.sent, milliseconds(touched.ExpiresInMs)}, nil
 	}
-	outcome := errInterrupted
+	outcome, began := errInterrupted, time.Now()
 	var result json.RawMessage
 	if first, err := c.renewBeforeUse(ctx, first, first.interval(), touch); err == nil {
 		l := c.startLease(context.Background(), name, first, touch)
@@ -294,8 +190,11 @@ func (w *worker) process(ctx context.Context, r api.Reservation, first term) {
 		l.cancel(ErrReleased)
 	}
 	started()
+	if r.Attempt > 1 {
+		w.repeated.Add(-1)
+	}
 	if outcome == nil {
-		w.done <- doneJob{api.HeldJob{Job: r.Job, Token: r.Token}, r.Tube, result}
+		w.done <- doneJob{api.HeldJob{Job: r.Job, Token: r.Token}, r.Tube, result, time.Since(began), r.Group != "" || r.Attempt > 1}
 		return
 	}
 	defer w.ended.send()

@@ -23,6 +23,7 @@ func TestErrorsNameTheMistake(t *testing.T) {
 	}
 	defer c.Close()
 	ctx, labels := t.Context(), Labels(map[string]string{"os": "linux"})
+	tooMany := 101
 	for _, test := range []struct {
 		err  error
 		want string
@@ -36,6 +37,7 @@ func TestErrorsNameTheMistake(t *testing.T) {
 		{errorOf(new(Session).Issue(ctx, "a", "b", nil, MaxWait(0))), "MaxWait"},
 		{errorOf(new(Session).Issue(ctx, "a", "b", nil, Priority(1))), "Priority"},
 		{c.NewWorker(WorkerConfig{Concurrency: -1}, nil).Run(ctx), "Concurrency"},
+		{c.NewWorker(WorkerConfig{Prefetch: &tooMany}, nil).Run(ctx), "Prefetch: 101; use 0 to 100"},
 		{c.NewRunner(RunnerConfig{MaxRunTime: -1}, nil).Run(ctx), "MaxRunTime"},
 	} {
 		if test.err == nil || !strings.Contains(test.err.Error(), test.want) {

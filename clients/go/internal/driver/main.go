@@ -25,7 +25,7 @@ type object = map[string]any
 type command struct {
 	ID, Of, Session, Units, Count, After, Step, Job         int64
 	Do, CA, Call, Name, Ticket, Tube, Key, Pool, Task, Path string
-	Group, Value, Error                                     string
+	Group, Value, Error, Only                               string
 	Endpoints                                               []string
 	Labels                                                  map[string]string
 	Token, Body, Data, Result                               any
@@ -93,7 +93,7 @@ func main() {
 func jobsOf(c command) []api.PutJob {
 	jobs := make([]api.PutJob, c.Count)
 	for i := range jobs {
-		jobs[i] = api.PutJob{Tube: c.Tube, Body: strings.Repeat("x", c.Sizes[i%len(c.Sizes)])}
+		jobs[i] = api.PutJob{Tube: c.Tube, Body: strings.Repeat("x", c.Sizes[i%len(c.Sizes)]), TTR: c.TTR.duration()}
 		if c.Keys != nil {
 			jobs[i].Key = c.Keys[i]
 		}
@@ -250,6 +250,9 @@ func execute(ctx context.Context, c command) (object, error) {
 	case "work":
 		config := coterie.WorkerConfig{Tubes: []string{c.Tube}, Concurrency: c.Concurrency, MaxRunTime: c.MaxRun.duration()}
 		serve(ctx, c, client.NewWorker(config, func(ctx context.Context, job *coterie.Job) error {
+			if c.Only != "" && string(job.Body.Bytes()) != c.Only {
+				return nil
+			}
 			running.Store(float64(job.Token), job)
 			return handle(ctx, c, job.Token, job.Err, object{"job": job.ID, "body": job.Body, "name": job.Name, "max_failures": job.MaxFailures,
 				"created_at_ms": job.CreatedAt.UnixMilli(), "due_at_ms": job.DueAt.UnixMilli()})
