@@ -123,10 +123,14 @@ class Driver:
         async for item in items:
             report(item)
 
-    def function(self, id: int, describe: Callable[[Any], dict[str, Any]]) -> Callable[[Any], Any]:
+    def function(
+        self, id: int, describe: Callable[[Any], dict[str, Any]], only: str | None = None
+    ) -> Callable[[Any], Any]:
         """Return the function for a worker, a runner or an election."""
 
         async def function(held: Any) -> Any:
+            if only is not None and held.body != only:
+                return None
             token, finished = self.start(id, held, describe)
             waiting, interruption = asyncio.wrap_future(finished), None
             while not waiting.done():
@@ -298,7 +302,8 @@ class Driver:
     async def do_put_many(self, _: int, command: Command) -> dict[str, Any]:
         put_many = self.client.tube(command["tube"]).put_many
         try:
-            return order_of(await self.call(put_many, bodies_of(command), keys=command.get("keys")))
+            options = {"keys": command.get("keys"), "ttr": seconds(command, "ttr_ms")}
+            return order_of(await self.call(put_many, bodies_of(command), **options))
         except PutIncomplete as error:
             return {
                 "failed": [
@@ -332,7 +337,7 @@ class Driver:
 
         worker = self.client.worker(
             command["tube"],
-            handle=self.function(id, describe),
+            handle=self.function(id, describe, command.get("only")),
             concurrency=command["concurrency"],
             max_run_time=seconds(command, "max_run_ms"),
         )
@@ -424,8 +429,12 @@ class SyncDriver(Driver):
     async def each(self, items: Any, report: Callable[[Any], None]) -> None:
         await self.call(list, map(report, items))
 
-    def function(self, id: int, describe: Callable[[Any], dict[str, Any]]) -> Callable[[Any], Any]:
+    def function(
+        self, id: int, describe: Callable[[Any], dict[str, Any]], only: str | None = None
+    ) -> Callable[[Any], Any]:
         def function(held: Any) -> Any:
+            if only is not None and held.body != only:
+                return None
             token, finished = self.start(id, held, describe)
             interruption = None
             # A thread cannot be cancelled, so it checks regularly.

@@ -2,6 +2,10 @@
 variables: {acquire: lock, collection: locks, verb: acquire, busy: lock_held, max_run_ms: null}
 
 variants:
+  # How a cluster of an earlier version refuses a reserve with `ahead`.
+  refusal-of-ahead:
+    old-node: {variables: {code: bad_request}}
+    old-level: {variables: {code: upgrade_not_finished}}
   # An object with the name $name that one session can hold.
   kind:
     lock: {}
@@ -179,6 +183,12 @@ sequences:
     - {cluster: POST /v1/sessions/$rival.id/close, body: {session: $rival.session}}
 
   # The function of $worker has started $job, which was put with $ttr_ms.
+  tube-has-short-jobs:
+    - {do: put_many, tube: $name, count: 400, sizes: [1], ttr_ms: 300000}
+  worker-takes-short-jobs:
+    - {do: work, tube: $name, concurrency: 1, only: slow, as: worker}
+  tube-is-empty:
+    - {poll: GET /v1/tubes/$name, expect: {ready: 0, reserved: 0, retrying: 0}}
   client-has-job:
     - {do: put, tube: $name, body: first, ttr_ms: $ttr_ms, as: put}
     - {do: work, tube: $name, concurrency: 1, as: worker}

@@ -218,6 +218,8 @@
     - {do: put, tube: $name, body: second}
     - {do: put, tube: $name, body: third}
     - {fault: hold_request, match: /delete, times: all}
+    # After a short job, the worker may reserve ahead.
+    - {no_event: started, for_ms: 100}
     - {do: finish, token: $job.token}
     - {event: started, expect: {body: second}, as: job}
     - {do: finish, token: $job.token}

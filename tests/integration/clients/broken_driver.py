@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import force_setattr, replace
 
 from conformance.python_driver import Driver
-from coterie.client import jobs
+from coterie.client import jobs, reserving
 from coterie.client.leases.grants import HeldBySession, NumberedHold
 from coterie.client.leases.keepalives import KeepaliveBatcher
 from coterie.client.leases.lease import Lease, Renewal
@@ -163,7 +163,7 @@ async def hides_a_loss_at_the_release(release: Any, hold: NumberedHold, **fields
         await release(hold, **fields)
 
 
-@mistake("J2", "job-arrives-after-its-ttr", "second", jobs, "_lease")
+@mistake("J2", "job-arrives-after-its-ttr", "second", reserving, "_lease")
 def counts_the_ttr_from_the_response(lease: Any, ttr_ms: int, sent_ms: int) -> Lease:
     return lease(ttr_ms, now_ms())
 
