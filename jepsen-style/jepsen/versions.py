@@ -139,8 +139,8 @@ DAMAGED: tuple[Change, ...] = (
 OTHER_STEPS: tuple[Change, ...] = (
     (
         "machine/primitives/jobs/store.py",
-        "left -= 4 + len(tube.starts)",
-        "left -= 5 + len(tube.starts)",
+        "= 4 + len(tube.starts)",
+        "= 5 + len(tube.starts)",
     ),
     ("version.py", '__version__ = "', '__version__ = "1'),
 )

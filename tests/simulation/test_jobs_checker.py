@@ -35,9 +35,10 @@ def reservations_end_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reservations expire after half of their time."""
     arm_reservation = JobStore.arm_reservation
 
-    def hasty(self: JobStore, reservation: Reservation) -> None:
-        reservation.deadline_ms -= (reservation.deadline_ms - reservation.since_ms) // 2
-        arm_reservation(self, reservation)
+    def hasty(self: JobStore, *reservations: Reservation) -> None:
+        for each in reservations:
+            each.deadline_ms -= (each.deadline_ms - each.since_ms) // 2
+        arm_reservation(self, *reservations)
 
     monkeypatch.setattr(JobStore, "arm_reservation", hasty)
 

@@ -100,7 +100,7 @@ class Application:
 
     async def start(self) -> None:
         """Declare the objects, and start all programs."""
-        mock.patch("coterie.client.jobs.worker_name", _worker_name).start()
+        mock.patch("coterie.client.reserving.worker_name", _worker_name).start()
         async with self._site.client() as admin:
             await admin.tube("orders").configure(group_limit=1)
             await admin.room("sale").set(window_size=1_000, window_interval="30s", active_windows=2)
@@ -185,6 +185,11 @@ class Application:
             self._stop_service(name, grace_s=0)
             await asyncio.sleep(1)
 
+    async def put_short_jobs(self, client: AsyncClient, count: int) -> None:
+        """Put jobs that take no time into the tube `mail`, so that its workers reserve jobs ahead."""
+        began, puts = self.now(), await client.tube("mail").put_many([""] * count, name="short")
+        self._put_at |= {put.job: began for put in puts if put.job not in self._done}
+
     async def _handle(self, die: Callable[[], None], job: AsyncJob) -> None:
         if job.name == "killer":
             # If it killed its worker at once, it could always be the only job there, and never become a suspect.
@@ -194,7 +199,8 @@ class Application:
             await asyncio.Future()
         assert job.name is not None
         with self._using(job.name, f"group {job.group}" if job.group else f"job {job.id}", job):
-            await self._work(job.name, min(self._period_s, _JOB_S_MAX))
+            if job.name != "short":
+                await self._work(job.name, min(self._period_s, _JOB_S_MAX))
         if job.group and job.id < self._last_orders.get(job.group, 0):
             self.violations.append(
                 f"job {job.id} of {job.group} ran after job {self._last_orders[job.group]}"

@@ -93,7 +93,11 @@ async def killer_job(drill: Drill) -> None:
         drill.app.spawn(drill.app.run_mortal(name))
     await asyncio.sleep(62)
     async with drill.cause(), drill.site.client() as client:
+        await client.tube("mail").pause("1m")
+        await drill.app.put_short_jobs(client, 200)
         killer = await client.tube("mail").put("a huge attachment", name="killer")
+        await drill.app.put_short_jobs(client, 200)
+        await client.tube("mail").resume()
         advice = await drill.notice("workers_dying mail", 'tube "mail"', "workers died")
         drill.require(
             "says why", "killer" in await drill.follow(advice, "jobs list"), "the job is not shown"
@@ -115,7 +119,10 @@ async def workers_crash(drill: Drill) -> None:
         if name.startswith(tubes):
             drill.app.spawn(drill.app.run_mortal(name))
     await asyncio.sleep(30)
-    async with drill.cause(minutes=10):
+    async with drill.cause(minutes=10), drill.site.client() as client:
+        await drill.app.put_short_jobs(client, 1_000)
+        while (await client.tube("mail").show()).ready > 700:  # noqa: ASYNC110 - the workers are at full speed then
+            await asyncio.sleep(0.001)
         drill.app.is_crashing = True
         await drill.notice("workers_dying mail", 'tube "mail"', "workers died", "rollback")
     drill.app.is_crashing = False

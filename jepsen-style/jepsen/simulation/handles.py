@@ -224,7 +224,13 @@ class Program:
         async with self.client.session(ttl=self.rng.choice(TTLS_S), name=self.name) as session:
             yield session
 
-    async def work(self, handle: Held, targets: dict[str, int], units: float = LIMIT) -> None:
+    async def work(
+        self,
+        handle: Held,
+        targets: dict[str, int],
+        units: float = LIMIT,
+        lengths_s: Sequence[float] = (0.05, 0.05, 0.5, 0.5, 3.0),
+    ) -> None:
         """Use things, given with their tokens, for a while. If cancelled, take some time to stop."""
         session = getattr(handle, "session_id", None)
         uses = [
@@ -235,7 +241,7 @@ class Program:
         self.holders.uses += uses
         self.holders.check()
         try:
-            await self.sleep(self.rng.choice((0.05, 0.05, 0.5, 0.5, 3.0)))
+            await self.sleep(self.rng.choice(lengths_s))
             # After force, only the SDK ends the work.
             while any((self.holders.must_know_us(use) or math.inf) < math.inf for use in uses):
                 await self.sleep(0.5)
@@ -335,6 +341,11 @@ class Program:
 
         async def handle(job: AsyncJob) -> None:
             self.holders.stored.seen(job.body, job.id)
+            if job.name == "short":
+                # The worker then reserves jobs ahead. None of them may start under a token that has ended.
+                self.world.count("handles: short jobs")
+                await self.work(job, {f"job {job.id}": job.token}, lengths_s=(0, 0.002))
+                return
             await self.work(job, {f"job {job.id}": job.token})
             if self.rng.random() < 0.3:
                 await job.release()
@@ -361,6 +372,9 @@ class Program:
             except CoterieError as error:
                 stored.note(body, error)
 
+        if rng.random() < 0.4:
+            with contextlib.suppress(PutIncomplete):
+                await tube.put_many([stored.new_body() for _ in range(20)], ttr=ttr, name="short")
         if rng.random() < 0.2:
             try:
                 results: list[Any] = await tube.put_many(bodies, ttr=ttr)

@@ -293,7 +293,7 @@ def _reserved_cancelled() -> Off:
         job = None if job_id is None else self.store.jobs.get(job_id)
         if job is None or job.reservation is None:
             return cancel(self, job_id, running)
-        self.store.remove(job, "cancelled")
+        self.store.remove((job,), "cancelled")
         return Cancelled(job.id, True, "gone", None)
 
     return replaced(Jobs, _cancel=ruthless)
@@ -328,9 +328,10 @@ def _reservations_cut() -> Off:
     """A reservation ends after half of the TTR."""
     arm_reservation = JobStore.arm_reservation
 
-    def hasty(self: JobStore, reservation: Reservation) -> None:
-        reservation.deadline_ms -= (reservation.deadline_ms - reservation.since_ms) // 2
-        arm_reservation(self, reservation)
+    def hasty(self: JobStore, *reservations: Reservation) -> None:
+        for each in reservations:
+            each.deadline_ms -= (each.deadline_ms - each.since_ms) // 2
+        arm_reservation(self, *reservations)
 
     return replaced(JobStore, arm_reservation=hasty)
 
@@ -355,7 +356,7 @@ def _timed_out_dropped() -> Off:
         job = self.jobs[reservation.job]
         on_ttr(self, reservation)
         if job.id in self.jobs and job.reservation is None:
-            self.remove(job, "deleted")
+            self.remove((job,), "deleted")
 
     timers = JobStore.__init__
 
@@ -429,7 +430,7 @@ def _retried_jobs_dropped() -> Off:
 
     def careless(self: JobStore, job: Job) -> None:
         retry(self, job)
-        self.remove(job, "deleted")
+        self.remove((job,), "deleted")
 
     return replaced(JobStore, retry=careless)
 

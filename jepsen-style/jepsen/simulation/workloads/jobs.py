@@ -33,6 +33,7 @@ from coterie.api.jobs import (
     JobsDeleted,
     JobsPut,
     JobsRetried,
+    JobsReturned,
     JobState,
     KeepTubes,
     KickJob,
@@ -52,6 +53,7 @@ from coterie.api.jobs import (
     Retry,
     RetryJobs,
     ReturnJob,
+    ReturnJobs,
     SetTube,
     Touched,
     TouchJob,
@@ -78,6 +80,7 @@ ORDERS = "orders"
 PERIOD_MS = 700
 STEP_MS = PERIOD_MS / RATE_STEPS
 REQUEST_LAW = "a requested cancel takes effect"
+_ENDS_BY_RETURN: dict[str, Any] = {"returned": "ready", "cancelled": "cancelled"}
 
 
 @dataclass(slots=True)
@@ -87,6 +90,7 @@ class Held:
     token: int
     session: str | None
     until_ms: int
+    is_replaced: bool = False
 
 
 @dataclass(slots=True)
@@ -378,6 +382,10 @@ class JobChecker(Checker):
         if isinstance(outcome, JobPut) and isinstance(command, PutJob):
             self._put(entry, command, outcome)
         elif isinstance(outcome, Reserved) and isinstance(command, ReserveJobs):
+            if len(outcome.jobs) > command.limit - command.ahead:
+                self.count("reserved ahead")
+                if any(one.attempt > 1 or one.group for one in outcome.jobs):
+                    self.complain("only new jobs wait in a worker", f"{outcome} at {entry.index}")
             for one in outcome.jobs:
                 self._reserved(
                     entry, one, command.session, is_in_turn=True, hold_ms=command.hold_ms
@@ -431,8 +439,10 @@ class JobChecker(Checker):
             if is_pair and (old := dict(before.more)["job"]) in self._live:
                 self._cancelled(entry, Cancelled(old, True, "gone", None))
         for job in self._live.values():
-            if (job.tube, job.key) == (command.tube, command.key) and (job.held or job.lost):
-                job.key = None
+            if (job.tube, job.key) == (command.tube, command.key) and (
+                held := job.held or job.lost
+            ):
+                job.key, held.is_replaced = None, entry.machine.core.level >= 2
 
     def _reserved(
         self,
@@ -504,6 +514,8 @@ class JobChecker(Checker):
         if job is None:
             self.complain("exactly one end of a job", f"{where}: {self._gone.get(outcome.job)}")
             return
+        is_replaced = any(one and one.is_replaced for one in (job.held, job.lost))
+        job.cancel_requested |= is_replaced and isinstance(command, ReturnJob)
         tokens = [held.token for held in (job.held, job.lost) if held is not None]
         if command.token is None:
             if job.held is not None and job.held.session not in entry.ending:
@@ -771,13 +783,20 @@ def _some_put(client: Client, *, is_order: bool) -> PutJob:
 
 
 def _single_outcomes(entry: Entry) -> Iterator[tuple[Command | None, Outcome]]:
-    """Yield the new outcomes of an entry with their commands. A put or a delete of several jobs counts as single ones."""
+    """Yield the new outcomes of an entry with their commands. A put, a delete or a return of several jobs counts as single ones."""
     for _, command, outcome in entry.fresh:
         if isinstance(command, DeleteJobs) and isinstance(outcome, JobsDeleted):
             refused = {one.job for one in outcome.refused}
             for job, token in command.jobs:
                 if job not in refused:
                     yield DeleteJob(job, token), JobDeleted(job, command.tube)
+        elif isinstance(command, ReturnJobs) and isinstance(outcome, JobsReturned):
+            ends = {one.token: one.what for one in entry.events if one.what in _ENDS_BY_RETURN}
+            for job, token in [one for one in command.jobs if one[1] in ends][: outcome.returned]:
+                yield (
+                    ReturnJob(job, token),
+                    JobMoved(job, command.tube, _ENDS_BY_RETURN[ends[token]]),
+                )
         elif isinstance(command, PutJobs) and isinstance(outcome, JobsPut):
             yield from zip(map(command.single, command.jobs), outcome.of_valid_jobs(), strict=True)
         else:
@@ -794,10 +813,17 @@ def _work(client: Client, session: Session | None) -> Part:
     hold_ms = 300 if rng.random() < 0.1 else None
     command = ReserveJobs(tubes, session_id, rng.choice((1, 1, 1, 3)), wait_ms, hold_ms)
     command = replace(command, worker=client.name, is_front=rng.random() < 0.1)
+    if rng.random() < 0.3 and client.world.timeline.machine.core.level >= 2:
+        command = replace(command, limit=command.limit + 2, ahead=2)
     outcome = yield from client.call(command, give_up_us=give_up_us)
     if session is not None:
         session.note(outcome)
     if not isinstance(outcome, Reserved):
+        return
+    if outcome.jobs and command.ahead and rng.random() < 0.5:
+        yield Pause(rng.choice((1, 50 * MS, 1_200 * MS)))
+        held = tuple((one.job, one.token) for one in outcome.jobs)
+        yield from client.call(ReturnJobs(outcome.jobs[0].tube, held))
         return
     if outcome.jobs and rng.random() < 0.15:
         yield Pause(rng.choice((1, 80 * MS, 1_200 * MS)))
