@@ -15,13 +15,7 @@ from benchmarks import figures, pools, processes
 from benchmarks.contenders import Conditions, Contender, Coterie
 from benchmarks.programs import REPOSITORY
 from benchmarks.results import Ratio
-from benchmarks.workers import CELERY, SyncedRedis
-
-
-class OneNode(Coterie):
-    """A cluster that is as durable as one Redis."""
-
-    voters = 1
+from benchmarks.workers import CELERY, OneNode, SyncedRedis
 
 
 class Load(NamedTuple):
@@ -46,7 +40,7 @@ class Cell(NamedTuple):
 
 WARM_UP, CHARTED, CHAIN = Load("fan_out", 200), Load("fan_out", 5_000), Load("chain", 100)
 LARGE = Load("fan_out", 100_000)
-"""It takes minutes, so only the first round has it."""
+"""It shows whether our time is linear. It takes minutes, so only Coterie runs it, and only once."""
 
 _APPS = {OneNode: "benchmarks.apps.coterie_flows", SyncedRedis: "benchmarks.apps.celery_flows"}
 
@@ -56,7 +50,7 @@ def measure(folder: Path, rounds: int, added: Conditions) -> Iterator[Cell]:
     rng = random.Random()
     for number in range(rounds):
         for kind in reversed(_APPS) if number % 2 else _APPS:
-            loads = (CHARTED, CHAIN) if number else (CHARTED, CHAIN, LARGE)
+            loads = (CHARTED, CHAIN, *([LARGE] if kind is OneNode and not number else []))
             for cell in _on_one_worker(kind(folder, rng, added), loads):
                 figures.progress(
                     f"round {number + 1}: {cell.system}: {cell.load}: {cell.seconds:.2f} s"

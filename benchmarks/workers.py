@@ -45,7 +45,14 @@ class SyncedRedis(Redis):
         return (*super().command(number), *log)
 
 
+class OneNode(Coterie):
+    """A cluster that is as durable as one Redis."""
+
+    voters = 1
+
+
 DURABILITY = {
+    OneNode: "1 node; synced before the response",
     Coterie: "3 nodes; synced on 2 before the response",
     RabbitMQ: "3 nodes; synced on 2 before the response",
     SyncedRedis: "1 node; synced before the response",
@@ -83,17 +90,24 @@ class Load(NamedTuple):
             request at a time.
         per_s: a measurement has this number of jobs or requests for each of its seconds, and a fifth
             more for the warm-up.
-        sleep_ms: in the handler of each job; only in Node.js.
+        sleep_ms: in the handler of each job; only in Node.js and in threads.
+        is_uneven: that is the mean of an exponential distribution; only in threads.
     """
 
     work: str
     concurrency: int
     per_s: int
     sleep_ms: int = 0
+    is_uneven: bool = False
 
     def __str__(self) -> str:
-        sleep = f" of {self.sleep_ms} ms" if self.sleep_ms else ""
+        sleep = f" of {self.length}" if self.sleep_ms else ""
         return f"{self.work}s{sleep}, {self.concurrency:,} at a time"
+
+    @property
+    def length(self) -> str:
+        """The time of each job."""
+        return f"{'about ' * self.is_uneven}{self.sleep_ms} ms"
 
     @property
     def leaves_backlog(self) -> bool:
@@ -107,14 +121,21 @@ class Row(NamedTuple):
     client: str
     load: Load
     peers: tuple[Peer, ...] = ()
+    kind: type[Coterie] = Coterie
 
     def __str__(self) -> str:
-        work, concurrency, _, sleep_ms = self.load
+        work, concurrency, _, sleep_ms, _ = self.load
         if work in BULK:
             return BULK[work].format(SDKS[self.client], concurrency)
         unit = {"job": "jobs/s of a worker", "put": "puts/s of a producer", "lock": "lock cycles/s"}
-        sleep = f", {sleep_ms} ms" if sleep_ms else ""
-        return f"{unit[work]}{sleep}, {SDKS[self.client]}, {concurrency} at a time"
+        sleep = f", {self.load.length}" if sleep_ms else ""
+        return (
+            f"{unit[work]}{sleep}, {SDKS[self.client]}, {concurrency} at a time{_nodes(self.kind)}"
+        )
+
+
+def _nodes(kind: type[Contender]) -> str:
+    return ", 1 node" if kind is OneNode else ""
 
 
 SDKS = {
@@ -125,12 +146,15 @@ SDKS = {
     "go": "Go",
 }
 JOBS_16, JOBS_100 = Load("job", 16, 5_000), Load("job", 100, 5_000)
+CHILD, CHILDREN = Load("job", 1, 1_000), Load("job", 8, 2_000)
 ONE_PUT, ONE_LOCK = Load("put", 1, 1_000), Load("lock", 1, 250)
 
 ROWS = (
     Row("sync", JOBS_16, (DRAMATIQ,)),
     Row("asyncio", JOBS_16, (DRAMATIQ,)),
-    Row("processes", Load("job", 8, 2_000), (CELERY,)),
+    Row("sync", Load("job", 8, 1_000, sleep_ms=5, is_uneven=True), (DRAMATIQ,)),
+    Row("processes", CHILD, (CELERY,)),
+    Row("processes", CHILDREN, (CELERY,)),
     Row("typescript", JOBS_16, (BULLMQ, RABBITMQ)),
     Row("typescript", JOBS_100, (BULLMQ, RABBITMQ)),
     Row("go", JOBS_16, (BULLMQ, RABBITMQ)),
@@ -141,6 +165,11 @@ ROWS = (
     Row("typescript", Load("put", 100, 15_000), (BULLMQ, RABBITMQ)),
     Row("typescript", Load("bulk put", 1_000, 50_000), (BULLMQ,)),
     Row("typescript", Load("dated put", 1_000, 25_000), (BULLMQ,)),
+    Row("sync", JOBS_16, (DRAMATIQ,), OneNode),
+    Row("processes", CHILD, (CELERY,), OneNode),
+    Row("processes", CHILDREN, (CELERY,), OneNode),
+    Row("typescript", JOBS_100, (BULLMQ,), OneNode),
+    Row("typescript", ONE_PUT, (BULLMQ,), OneNode),
     Row("asyncio", ONE_PUT),
     Row("go", ONE_PUT),
     Row("typescript", ONE_LOCK),
@@ -164,6 +193,7 @@ class Plan(NamedTuple):
     port: int
     warmup: int
     count: int
+    is_uneven: bool = False
 
 
 class Setup(NamedTuple):
@@ -174,7 +204,7 @@ class Setup(NamedTuple):
     load: Load
 
     def __str__(self) -> str:
-        return _title(self.contender.name, self.client, self.load)
+        return _title(self.contender.name + _nodes(type(self.contender)), self.client, self.load)
 
 
 def _title(system: str, client: str, load: Load) -> str:
@@ -208,6 +238,7 @@ def measure(
     beside: Path | None,
     peers: Collection[type[Contender]],
     added: Conditions = LOCAL,
+    rows: Sequence[Row] = ROWS,
 ) -> Iterator[Cell]:
     """Run all measurements in turns. Each round has new clusters, except for RabbitMQ, which starts slowly.
 
@@ -222,14 +253,17 @@ def measure(
         if RabbitMQ in peers:
             others[RabbitMQ] = _start(RabbitMQ(folder, rng, added), run)
         for number, with_backlog in itertools.product(range(rounds), (False, True)):
-            rows = [row for row in ROWS if row.load.leaves_backlog == with_backlog]
+            some = [row for row in rows if row.load.leaves_backlog == with_backlog]
             with ExitStack() as stack:
                 if SyncedRedis in peers:
                     others[SyncedRedis] = _start(SyncedRedis(folder, rng, added), stack)
-                versions = [
-                    _start(Coterie(folder, rng, added, checkout=each), stack) for each in checkouts
-                ]
-                setups = dict.fromkeys(_setups(rows, versions, others))
+                versions = {
+                    kind: [
+                        _start(kind(folder, rng, added, checkout=one), stack) for one in checkouts
+                    ]
+                    for kind in dict.fromkeys(row.kind for row in some)
+                }
+                setups = dict.fromkeys(_setups(some, versions, others))
                 for setup in reversed(setups) if number % 2 else setups:
                     cell = _measure_one(setup, seconds)
                     figures.progress(f"round {number + 1}: {setup}: {cell.per_s:,.0f}/s")
@@ -243,9 +277,12 @@ def _start(contender: Contender, stack: ExitStack) -> Contender:
 
 
 def _setups(
-    rows: list[Row], versions: list[Contender], others: dict[type[Contender], Contender]
+    rows: list[Row],
+    versions_of: dict[type[Coterie], list[Contender]],
+    others: dict[type[Contender], Contender],
 ) -> Iterator[Setup]:
-    for client, load, peers in rows:
+    for client, load, peers, kind in rows:
+        versions = versions_of[kind]
         yield from (
             Setup(others[peer.kind], peer.client, load) for peer in peers if peer.kind in others
         )
@@ -297,7 +334,9 @@ def _measure_one(setup: Setup, seconds: float) -> Cell:
     count = max(5, int(seconds * load.per_s))
     leader = contender.settled()
     port = contender.ports[leader]
-    plan = Plan(client, load.work, load.concurrency, load.sleep_ms, port, count // 5, count)
+    plan = Plan(
+        client, load.work, load.concurrency, load.sleep_ms, port, count // 5, count, load.is_uneven
+    )
     readings = []
     with closing(run(contender, plan)) as marks:
         for pids in marks:
@@ -326,10 +365,10 @@ def ratios(cells: Sequence[Cell]) -> list[Ratio]:
     found = []
     for row in ROWS:
         others = {peer.title: _title(peer.kind.name, peer.client, row.load) for peer in row.peers}
-        others[OTHER_CHECKOUT] = _title(OTHER_CHECKOUT, row.client, row.load)
+        others[OTHER_CHECKOUT] = _title(OTHER_CHECKOUT + _nodes(row.kind), row.client, row.load)
+        ours = rates.get(_title(Coterie.name + _nodes(row.kind), row.client, row.load))
         for beside, title in others.items():
-            if title in rates:
-                ours = rates[_title(Coterie.name, row.client, row.load)]
+            if ours and title in rates:
                 found.append(Ratio(title=str(row), beside=beside, ours=ours, theirs=rates[title]))
     return found
 
@@ -362,10 +401,13 @@ def report(cells: Sequence[Cell]) -> str:
 
 
 def _counter(plan: Plan, on_last: Callable[[], object]) -> Callable[[object], None]:
-    """Return the handler, which only counts its calls."""
+    """Return the handler, which only sleeps and counts its calls."""
     numbers, last = itertools.count(1), plan.warmup + plan.count
+    rng = random.Random(1)
 
     def count(_: object) -> None:
+        if plan.sleep_ms:
+            time.sleep(plan.sleep_ms / 1_000 * (rng.expovariate(1) if plan.is_uneven else 1))
         if (number := next(numbers)) in (plan.warmup, last):
             print(number, flush=True)
             if number == last:
