@@ -36,7 +36,7 @@ LONG_TEST_S_MAX = 1_200
 LONG = re.compile(
     r"""tests/(
         integration/(?!test_(kills|short_partition)\.py|releases/(?!test_upgrades))(?=.*test_)
-        | cli/run/test_work
+        | cli/run/test_(provide|stderr|work)
         | client/workers/test_signals
         | dashboard/test_(browser|files|overview)
         | deploy/test_(cut|dockerfile|kubernetes|release|workflows)
@@ -45,7 +45,7 @@ LONG = re.compile(
         | fronts/test_(beanstalkd_differential|goyaad_go)
         | gateway/openapi/test_openapi_fuzz
         | jepsen/test_(checkers_reference|go_programs|porcupine|preload|runner|smoke|spin|stock|testbed|workloads|zoo)
-        | launcher/test_guard
+        | launcher/(test_guard|children/test_(log|starting)\.py)
         | replication/test_starved
         | simulation/test_(multilocks_workload|sale)
         | test_installing

@@ -144,6 +144,7 @@ def test_nothing_is_lost_overlaps_or_stays_blocked(
     assert (left.ready, left.delayed, left.reserved, left.retrying, left.failed) == (0, 0, 0, 0, 2)
 
 
+@pytest.mark.long
 @pytest.mark.coterie_nodes(1)
 def test_a_worker_exits_by_itself_or_is_reloaded(
     coterie_fresh_cluster: ProcessCluster, tmp_path: Path
@@ -223,6 +224,7 @@ def convert():
 """
 
 
+@pytest.mark.long
 @pytest.mark.coterie_nodes(1)
 @pytest.mark.parametrize("options", [(), ("--threads",)], ids=["children", "threads"])
 @pytest.mark.parametrize("is_child_first", [False, True])
@@ -270,6 +272,7 @@ def query():
 """
 
 
+@pytest.mark.long
 @pytest.mark.coterie_nodes(1)
 def test_an_interrupted_transaction_does_not_fail_the_next_task(
     coterie_fresh_cluster: ProcessCluster, tmp_path: Path

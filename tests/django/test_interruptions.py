@@ -51,6 +51,7 @@ def reported() -> Iterator[list[str]]:
     signals.task_finished.disconnect(receive)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("ending", ["raises", "returns"])
 @pytest.mark.parametrize(
     "reasons", [*zip(REASONS), *itertools.permutations(REASONS, 2)], ids=" ".join

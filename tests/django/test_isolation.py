@@ -73,6 +73,7 @@ class ScheduleTests(SimpleTestCase):
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("processes", ["1", "2"])
 def test_the_tests_of_a_project_do_not_reach_its_cluster(
     coterie: VirtualCluster, tmp_path: Path, processes: str

@@ -548,6 +548,7 @@ async def test_request_smuggling_is_impossible(pair: Pair, name: str) -> None:
     await pair.same(PLAIN["show"], data)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "name",
     ["open", "acquire", "cbor", "key", "show", "body_broken", "close_gone", "body_line_ends"],

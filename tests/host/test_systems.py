@@ -32,6 +32,7 @@ async def python(*arguments: str) -> int:
     return await (await asyncio.create_subprocess_exec(sys.executable, *arguments)).wait()
 
 
+@pytest.mark.long
 async def test_a_node_and_a_backup_work_on_macos(tmp_path: Path) -> None:
     cluster = LocalCluster(tmp_path, members_on_free_ports(1), on_line=print)
     cluster.program = (*on("macos", COTERIE), "serve")

@@ -45,6 +45,7 @@ def test_few_blocks_are_collected_once_when_the_process_exceeds_its_limit() -> N
         assert (garbage() is None) == is_collected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flood", FLOODS)
 def test_nothing_remains_of_a_replaced_state(flood: str) -> None:
     """Not even a cycle through records that the collector does not track."""

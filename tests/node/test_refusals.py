@@ -34,6 +34,7 @@ def problems(nodes: Nodes) -> list[str]:
     return [f"{one.reason}: {one.text.partition(', the last')[0]}" for one in symptoms]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "command",
     [PUT, Batch((SetSemaphore("s", 1), PUT)), Batch((PUT,), atomic=True), PUTS, Batch((PUTS,))],

@@ -59,6 +59,7 @@ def test_one_wrong_clock_changes_nothing(
     assert_not_early(nodes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("second", ["", "a", "b"])
 @pytest.mark.parametrize("ahead_ms", [YEAR_MS, -YEAR_MS])
 def test_the_wrong_clock_of_an_absent_member_confirms_no_other(

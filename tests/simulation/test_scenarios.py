@@ -64,6 +64,7 @@ def found_with_a_crash(name: str, backup: bytes, stop_at: int | None) -> range:
     return operations
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["n1", "n2"], ids=["founder", "peer"])
 @pytest.mark.parametrize("restores", [False, True], ids=["new", "restored"])
 def test_a_crash_at_each_step_of_founding(

@@ -112,6 +112,7 @@ def test_an_unknown_workload_is_refused() -> None:
         workloads.find("locks,locs")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("profile", sorted(set(PROFILES) - {"mixed"}))
 def test_all_profiles(profile: str) -> None:
     seeds = range(scaled(1))

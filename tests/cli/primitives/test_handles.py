@@ -94,6 +94,7 @@ def test_a_step_can_get_a_further_ticket(shell: Shell) -> None:
     assert shell.line("coterie claim x -- sh -c 'test $COTERIE_TICKET = u'").code == 0
 
 
+@pytest.mark.long
 @each_kind
 async def test_a_revocation_stops_this_step_and_all_later_ones(
     shell: Shell, group: str, verb: str, run: str

@@ -30,6 +30,7 @@ LONG_NAMES = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", PRIMITIVES)
 def test_all_tables_fit_100_columns(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

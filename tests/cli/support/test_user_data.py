@@ -57,6 +57,7 @@ def store_everywhere(shell: Shell, value: Any) -> str:
     return id_of(BlockingClient([f"http://{shell.endpoint}"]).send(opening).session)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("output", ["table", "json", "yaml", None])
 @pytest.mark.parametrize(
     "value", [{HOSTILE: HOSTILE}, [{HOSTILE: 1}], [{"a": 1}, 2], TIME, [TIME]], ids=ascii

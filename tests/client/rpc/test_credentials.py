@@ -54,6 +54,7 @@ def test_other_text_stays(text: str) -> None:
     assert stored(text)[0] == text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("part", ["eyJ", "eyJa.", "ct_", "-ct_", "://", "://a:", ":", "?password"])
 def test_a_long_text_needs_linear_time(part: str) -> None:
     """With quadratic time, this would take hours."""

@@ -41,6 +41,7 @@ def test_the_first_exception_or_time_limit_gives_a_job_up(
     assert given_up(project) == ["KeyError {'kind': 'KeyError'}", "TimeoutError {}"]
 
 
+@pytest.mark.long
 @only_app
 @each_pool
 def test_an_option_of_the_put_or_the_tube_asks_for_retries(
@@ -56,6 +57,7 @@ def test_an_option_of_the_put_or_the_tube_asks_for_retries(
     assert project.log.count("Traceback") == 3
 
 
+@pytest.mark.long
 @only_django
 def test_only_retries_counts_for_django(project: Project) -> None:
     job = project.put("fails", max_failures=25)
@@ -63,6 +65,7 @@ def test_only_retries_counts_for_django(project: Project) -> None:
     assert project.tube.job(job).state == "failed"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("retry_on", ["", "ConnectionError"])
 def test_a_failure_that_is_not_the_fault_of_the_function_gets_three_runs(
     project: Project, coterie: VirtualCluster, retry_on: str
@@ -178,6 +181,7 @@ def test_a_result_that_cannot_be_stored_gives_the_job_up_also_during_a_stop(
     assert len(given_up(project)) == 1
 
 
+@pytest.mark.long
 @only_django
 @each_pool
 @pytest.mark.parametrize("name", ["postpones", "postpones_async"])

@@ -34,6 +34,7 @@ def project(
         yield found
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_repeated", [False, True], ids=["one signal", "two signals"])
 def test_a_stop_waits_until_the_end_of_the_job_or_a_second_signal(
     project: Project, is_repeated: bool
@@ -51,6 +52,7 @@ def test_a_stop_waits_until_the_end_of_the_job_or_a_second_signal(
     assert (view.state, view.failures) == ("ready" if is_repeated else "done", 0)
 
 
+@pytest.mark.long
 def test_in_kubernetes_a_stop_has_a_limit(project: Project) -> None:
     job, worker = project.put("gated"), project.start(KUBERNETES_SERVICE_HOST="10.96.0.1")
     project.pids("started", 1)

@@ -261,6 +261,7 @@ def prepare_floods(drive: Drive, pools: int) -> None:
         drive.one(PutTasks(f"p{number}", ()))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flood", FLOODS)
 def test_the_counted_memory_is_close_to_the_real_one(
     flood: str, drive: Drive, monkeypatch: pytest.MonkeyPatch
