@@ -116,7 +116,7 @@ async def test_a_job_and_its_lock_end_after_its_time_limit(
 
 
 async def test_the_time_limit_of_a_finished_job_does_not_end_it(
-    client: AsyncClient, other: Client, name: str, caplog: pytest.LogCaptureFixture
+    client: AsyncClient, other: Client, name: str
 ) -> None:
     """Its delete waits for the block of the next job."""
     taken = []
@@ -128,11 +128,27 @@ async def test_the_time_limit_of_a_finished_job_does_not_end_it(
             taken.extend(other.tube(name).jobs(state="reserved"))
 
     await client.tube(name).put("finished", ttr=TTL_S)
-    blocks = await client.tube(name).put("blocks", ttr=TTL_S)
+    await client.tube(name).put("blocks", ttr=TTL_S)
     worker = client.worker(name, handle=handle, concurrency=2, max_run_time=2)
     await worker.run()
     assert [(job.body, job.failures) for job in taken] == [("finished", 0)]
-    assert f'a thread renews job "{blocks.job}"' in caplog.text
+
+
+async def test_the_warning_names_the_job_that_blocks(
+    client: AsyncClient, name: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    standby._BY_PID.clear()
+
+    async def handle(job: Any) -> None:
+        worker.stop()
+        if job.body == "blocks":
+            block(TTL_S)
+        await asyncio.sleep(0)
+
+    puts = await client.tube(name).put_many(["waits"] * 3 + ["blocks"], ttr=TTL_S)
+    worker = client.worker(name, handle=handle, concurrency=4)
+    await worker.run()
+    assert f'a thread renews job "{puts[-1].job}"' in caplog.text
 
 
 async def test_a_leader_that_blocks_is_replaced(
