@@ -66,7 +66,9 @@ KEPT: Final[Mapping[str, str]] = {
     "_Calls": "_atomic _by_operation _randomizers",
     # A client.
     "AsyncClient": "_sessions",
+    "Congestion": "closed _tubes",  # Only further calls show that an overload has ended.
     "LazyHttp": "_threads",
+    "SharedTimer": "calls",  # The managed session of a client is still renewed.
     "Slots": "_free",
     "Transport": "_alarms[] _channels polls[] _http_until",
 }
