@@ -125,12 +125,16 @@ async def workers_crash(drill: Drill) -> None:
             await asyncio.sleep(0.001)
         drill.app.is_crashing = True
         await drill.notice("workers_dying mail", 'tube "mail"', "workers died", "rollback")
+    # Before the rollback, because a warning can end within seconds of it.
+    advices = [
+        await drill.diagnose(f'tube "{tube}"', "workers died")
+        for tube in tubes
+        if f"workers_dying {tube}" in drill.monitor.samples[-1].warnings
+    ]
     drill.app.is_crashing = False
-    for tube in tubes:
-        if f"workers_dying {tube}" in drill.monitor.samples[-1].warnings:
-            advice = await drill.diagnose(f'tube "{tube}"', "workers died")
-            if "by themselves" not in advice:
-                await drill.follow(advice, "jobs retry")
+    for advice in advices:
+        if "by themselves" not in advice:
+            await drill.follow(advice, "jobs retry")
     # The cluster learns of the last deaths only when their reservations time out.
     await asyncio.sleep(75)
     async with drill.site.client() as client:
