@@ -166,7 +166,8 @@ async def test_a_timeout_before_the_connection_is_a_definite_error(
     monkeypatch.setattr(socket, "getaddrinfo", resolve_late)
     with socket.create_server(("127.0.0.1", 0)) as server:
         try:
-            endings = await both(f"late.example:{server.getsockname()[1]}", WRITE, timeout_ms=100)
+            # The wait for the name ends a twentieth of this time before the call, and must end first.
+            endings = await both(f"late.example:{server.getsockname()[1]}", WRITE, timeout_ms=2_000)
         finally:
             has_failed.set()
         assert [each[1:3] for each in endings] == [("unreachable", True)] * 2
