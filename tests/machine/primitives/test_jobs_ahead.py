@@ -90,6 +90,14 @@ def test_returned_jobs_keep_their_places_and_are_not_given_ahead_again(
     assert [(one.job, one.attempt, one.failures) for one in again] == [(n, 1, 0) for n in (2, 3, 4)]
 
 
+def test_a_returned_job_shows_no_start(drive) -> None:
+    put(drive)
+    held, views = reserve(drive, 0, 1), drive.machine.jobs.views
+    assert views.job(1, 0).started_at_ms == drive.wall_ms
+    drive.one(ReturnJobs("t", (*held.items(),)))
+    assert (views.job(1, 0).attempts, views.job(1, 0).started_at_ms) == (0, None)
+
+
 def test_a_return_ignores_the_jobs_of_other_tubes(
     drive,
 ) -> None:
