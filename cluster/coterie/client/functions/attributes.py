@@ -48,10 +48,9 @@ def is_plain_copy(sent: object, arrived: object) -> bool:
 @cache
 def _has_only_dict(kind: type) -> bool:
     """Return whether a class is a dataclass whose instances have all their values in `__dict__`."""
-    bases = kind.__mro__[:-1]
-    return all(is_dataclass(each) and "__slots__" not in vars(each) for each in bases) and bool(
-        bases
-    )
+    if not is_dataclass(kind):
+        return False
+    return all(is_dataclass(each) and "__slots__" not in vars(each) for each in kind.__mro__[:-1])
 
 
 def _has_fields(value: object) -> bool:
