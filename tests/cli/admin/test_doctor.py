@@ -186,6 +186,15 @@ class TestCluster:
         ]
         assert "3 of 3 nodes" in found[-1].found
 
+    def test_the_last_known_state_of_a_dead_node_is_not_counted(self) -> None:
+        """A node that only the leader cannot reach reports its state itself."""
+        nodes = [node("n1", state="leader"), node("n2"), node("n3", state="unreachable")]
+        states = {"http://n1": state(nodes=nodes)}
+        found = checks.cluster_health(states, {"http://n3": "connection refused"}, None)
+        assert "2 of 3 nodes" in found[-1].found
+        states["http://n3"] = state(asked="n3", leader=None)
+        assert "3 of 3 nodes" in checks.cluster_health(states, {}, None)[-1].found
+
     @pytest.mark.parametrize(
         ("more", "check", "how"),
         [

@@ -231,7 +231,10 @@ def cluster_health(
         found = f"leader {best.leader}, term {best.term}; nodes: {names}"
         findings.append(Finding("cluster", "ok", found))
     findings += _lags(best) + _versions(best) + _round_trips(best)
-    compared = sum(node.applied == best.applied and bool(node.digest) for node in best.nodes)
+    # For a node that is down, the view still has the index and the digest from before its failure.
+    responding = {state.node for state in states.values()}
+    current = [node for node in best.nodes if node.state != "unreachable" or node.id in responding]
+    compared = sum(node.applied == best.applied and bool(node.digest) for node in current)
     if all(one.reason != "node_diverged" for one in symptoms_in(best)):
         found = (
             f"no state differs; {compared} of {len(best.nodes)} nodes are at index {best.applied}"
