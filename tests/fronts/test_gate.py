@@ -518,6 +518,7 @@ async def test_too_many_connections_are_busy(
     monkeypatch.setattr(front, "CONNECTIONS_MAX", 0)
     got = await (await make_sale()).visitor().ask()
     assert (got.code, "One moment" in got.text) == (401, True)
+    assert "If you have a place in the queue, you keep it." in got.text
 
 
 @pytest.mark.parametrize(

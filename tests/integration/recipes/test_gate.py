@@ -39,6 +39,7 @@ from tests.polling import until
 pytestmark = pytest.mark.parametrize("proxy", PROXIES)
 
 PASS = "queue_pass_sale"
+KEPT = "If you have a place in the queue, you keep it."
 ROOM = SetRoom(
     "sale", None, None, 2, is_served=True, rate=AdmissionRate(1, 60_000), secret=b"secret"
 )
@@ -488,11 +489,11 @@ async def test_a_closed_gate_lets_only_admitted_visitors_pass_without_a_leader(
     monkeypatch.setattr(sale.node, "stale_ms", lambda: DOWN_MS)
     assert (await admitted.ask("POST /a", b"order")).status == "shop"
     got = await waiting.ask(Accept="text/html")
-    assert (got.code, "Refresh" in got.headers or "refresh" in got.text) == (503, True)
+    assert (got.code, "refresh" in got.text, KEPT in got.text) == (503, True, True)
     for number in range(3):
         await sale.stop_gate(number)
     got = await waiting.ask(Accept="text/html")
-    assert (got.code, "Refresh" in got.headers or "refresh" in got.text) == (503, True)
+    assert (got.code, "refresh" in got.text, KEPT in got.text) == (503, True, True)
 
 
 @pytest.mark.parametrize("how", ["no leader", "stopped"])
@@ -542,7 +543,7 @@ async def test_slow_gates_do_not_open(start: Start, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(GateFront, "_decide", too_late)
     await sale.stop_gate(2)
     for got in await asyncio.gather(*(waiting.ask(Accept="text/html") for _ in range(12))):
-        assert (got.code >= 500, "One moment" in got.text) == (True, True)
+        assert (got.code >= 500, KEPT in got.text) == (True, True)
 
 
 async def test_gates_that_close_connections_do_not_open(
@@ -558,7 +559,7 @@ async def test_gates_that_close_connections_do_not_open(
 
     monkeypatch.setattr(GateFront, "_decide", close)
     for _ in range(5):
-        assert "One moment" in (await Visitor(sale).ask()).text
+        assert KEPT in (await Visitor(sale).ask()).text
 
 
 async def test_a_flood_without_cookies_delays_no_other_visitor_and_opens_nothing(

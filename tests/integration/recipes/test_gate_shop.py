@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import aiohttp
 import jwt
@@ -59,9 +60,9 @@ class Sale:
     async def joined(self) -> int:
         return int(json.loads(await self.room("show", "-o", "json"))["joined"])
 
-    async def new_visitor(self, heading: str) -> Page:
+    async def new_visitor(self, heading: str, **device: Any) -> Page:
         """Open the shop in a new browser profile, and wait for a heading."""
-        page = await self.browser.new_page(ignore_https_errors=True)
+        page = await self.browser.new_page(ignore_https_errors=True, **device)
         await page.goto(self.shop)
         await shows(page, heading)
         return page
@@ -87,7 +88,10 @@ async def shows(page: Page, heading: str) -> None:
 
 
 async def pass_of(page: Page) -> str:
-    return next(one["value"] for one in await page.context.cookies() if one["name"] == PASS)
+    """Return the place or the token, which the browser must also send with a POST from another site."""
+    (cookie,) = (one for one in await page.context.cookies() if one["name"] == PASS)
+    assert (cookie["secure"], cookie["sameSite"], cookie["httpOnly"]) == (True, "None", True)
+    return cookie["value"]
 
 
 def bank(http: aiohttp.ClientSession, proxy: Proxy) -> web.Application:
@@ -216,3 +220,27 @@ async def _visit_a_hostile_page(sale: Sale, buyer: Page) -> None:
     await waiting.get_by_role("button", name="Win").click()
     await shows(waiting, "The queue is paused")
     assert (await pass_of(waiting), await sale.joined()) == (place, joined)
+
+
+async def test_a_visitor_keeps_the_place_while_the_cluster_is_down(sale: Sale) -> None:
+    await sale.room("set", "--gate", "--rate=60/1m", "--paused")
+    await until(partial(sale.takes_place, (await sale.bot())[1]))
+    phone = {"is_mobile": True, "viewport": {"width": 320, "height": 640}}
+    visitor = await sale.new_visitor("The queue is paused", **phone)
+    place, (*majority, last) = await pass_of(visitor), sale.cluster.running
+    kept = visitor.get_by_text("If you have a place in the queue, you keep it.")
+
+    # Without a majority, the page comes from the last node or from the proxy.
+    await sale.cluster.kill(*majority)
+    await expect(kept).to_be_visible(timeout=WAIT_MS)
+    await sale.cluster.kill(last)
+    await shows(visitor, "One moment, please")
+    await expect(kept).to_contain_text("It reloads by itself.")
+    await visitor.wait_for_function("innerWidth === 320 && document.characterSet === 'UTF-8'")
+
+    await sale.cluster.repair()
+    await shows(visitor, "The queue is paused")
+    await expect(visitor.get_by_role("definition").first).to_have_text("2")
+    assert (await pass_of(visitor), await sale.joined()) == (place, 2)
+    await sale.room("resume")
+    await shows(visitor, "Tickets")

@@ -24,6 +24,10 @@ _RELOAD: Final = (
     "<script>if (location.hash) setTimeout(() => location.reload(), {0}000 - 300)</script>"
     """<meta http-equiv="refresh" content="{0}; url=&#1;">"""
 )
+# If the gate is busy or down, the visitor may or may not have a place. The proxies' own pages have the same text.
+_RETRYING: Final = (
+    "Keep this page open. It reloads by itself. If you have a place in the queue, you keep it."
+)
 _TEXTS: Final = {
     "joining": ("One moment, please", "Keep this page open. It continues by itself."),
     "waiting": ("You are in the queue", "Keep this page open. It continues when it is your turn."),
@@ -36,8 +40,8 @@ _TEXTS: Final = {
         "Too many visitors from your network",
         "Keep this page open. It tries again within a minute.",
     ),
-    "busy": ("One moment, please", "Keep this page open. It tries again in a few seconds."),
-    "down": ("The queue is not available", "Keep this page open. You keep your place."),
+    "busy": ("One moment, please", _RETRYING),
+    "down": ("The queue is not available", _RETRYING),
     "admitted": ("It is your turn", "This page continues by itself."),
 }
 
