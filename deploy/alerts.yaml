@@ -266,11 +266,11 @@ groups:
           runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#workers-die"
 
       - alert: CoterieJobsWaiting
-        expr: max by (job, schedule, tube) (last_over_time(coterie_warning{reason=~"schedule_late|tube_behind"}[1m]))
+        expr: max by (job, schedule, tube, pool) (last_over_time(coterie_warning{reason=~"schedule_late|tube_behind|pool_behind"}[1m]))
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Waiting jobs: {{ with $labels.schedule }}{{ . }} in {{ end }}{{ with $labels.tube }}{{ . }} in {{ end }}{{ $labels.job }}"
+          summary: "Waiting jobs: {{ with $labels.schedule }}{{ . }} in {{ end }}{{ with $labels.tube }}{{ . }} in {{ end }}{{ with $labels.pool }}{{ . }} in {{ end }}{{ $labels.job }}"
           description: "`coterie status` shows the cause and the remedy."
           runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#waiting-jobs"
 

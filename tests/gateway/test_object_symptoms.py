@@ -87,6 +87,8 @@ async def cause_all(api: Api, name: str) -> None:
         f"{pool}/release", worker | failure | {"tasks": [{"id": "once", "token": task["token"]}]}
     )
 
+    await api.call("PUT", f"{pool}/tasks", {"tasks": [{"id": "waits"}]})
+
     # Of three runs, one is given up, one hangs, and one has no worker. Then a due time is missed.
     schedule, job = path_of("schedules", name), {"tube": name, "ttr": "1d", "priority": -1}
     settings = {"every": "10m", "catchup_window": "1s", "job": job}
@@ -161,6 +163,52 @@ async def test_each_condition_begins_at_its_threshold(api: Api) -> None:
             later_ms = sign * (threshold - values["mail"])
             assert worst(api.node, later_ms)[reason].value == threshold
             assert reason not in worst(api.node, later_ms - sign)
+
+
+async def test_a_pool_is_behind_from_the_time_at_which_a_task_became_free(api):
+    for pool in ("feeds", "shop.removed"):
+        await api.call(
+            "PUT", f"/v1/pools/{pool}/tasks", {"tasks": [{"id": "a", "permanent": True}]}
+        )
+    session = await api.open("1d")
+    await api.post("/v1/pools/feeds/work", {"session": session})
+    api.node.advance(HOUR_MS)
+    await api.close_session(session)
+    assert worst(api.node, 4 * MINUTE_MS) == {}
+    text = 'pool "feeds" is 5m behind: no worker asks for its tasks'
+    assert worst(api.node, 5 * MINUTE_MS)["pool_behind"].text == text
+    await api.post("/v1/pools/feeds/work", {"session": await api.open("1d"), "limit": 0})
+    assert "take no more tasks" in worst(api.node, 5 * MINUTE_MS)["pool_behind"].text
+
+
+@pytest.mark.parametrize(("ttr_ms", "minutes"), [(MINUTE_MS, 30), (HOUR_MS - 1, 60)])
+async def test_a_quiet_tube_whose_job_hangs(api, ttr_ms, minutes):
+    node = api.node
+    node.carry_out(PutJob("mail", b"", ttr_ms=ttr_ms))
+    node.carry_out(ReserveJobs(("mail",), hold_ms=DAY_MS))
+    node.advance(minutes * MINUTE_MS - 1)
+    assert worst(node) == {}
+    warning = worst(node, 1)["tube_behind"]
+    assert "job 1 has run for" in warning.text
+    assert (1,) in parsed_values(warning.advice)
+    node.carry_out(PutJob("mail", b""))
+    node.carry_out(DeleteJob(*reserve(node, "mail")))
+    assert worst(node, 1) == {}
+
+
+@pytest.mark.parametrize("others_finish", [False, True])
+async def test_a_tube_whose_jobs_postpone_themselves(api, others_finish):
+    node = api.node
+    node.carry_out(PutJob("mail", b"", delay_ms=DAY_MS))
+    node.advance(DAY_MS)
+    for _ in range(30):
+        assert worst(node) == {}
+        node.carry_out(ReleaseJob(*reserve(node, "mail"), delay_ms=MINUTE_MS))
+        if others_finish:
+            node.carry_out(PutJob("mail", b""))
+            node.carry_out(DeleteJob(*reserve(node, "mail")))
+        node.advance(MINUTE_MS)
+    assert list(worst(node)) == ([] if others_finish else ["tube_behind"])
 
 
 def test_a_job_that_kills_a_worker_without_other_jobs_is_noticed() -> None:

@@ -31,6 +31,7 @@ WALKS = scaled(12)
 MEMORY = frozenset(
     (
         "machine",
+        "outages",
         "asked",
         "origins",
         "answers",

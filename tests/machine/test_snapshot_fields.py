@@ -53,7 +53,7 @@ EXAMPLES: dict[str, list[Any]] = {
 IDS = ("session", "token", "job", "revision", "seq", "room_token")
 """Fields whose values the state machine assigns."""
 
-MEMORY = {"machine", "origins", "answers", "keys", "end"}
+MEMORY = {"machine", "origins", "answers", "keys", "outages", "end"}
 """Rows that every request changes."""
 
 TYPES = {command: inspect.type_info(command) for command in COMMANDS}

@@ -2093,6 +2093,8 @@ func (o DeletePool) Request() (Request, *PoolRemoved) {
 // page of its tasks.
 type GetPool struct {
 	Pool string `json:"-"`
+	// only tasks in this state; a page can then be empty and have a `next`
+	State string `json:"-"`
 	// start after this entry: `next` of the previous page
 	After string `json:"-"`
 	// maximum number of results
@@ -2103,7 +2105,7 @@ type GetPool struct {
 
 // Request implements [Operation].
 func (o GetPool) Request() (Request, *PoolView) {
-	return Request{Method: "GET", Path: "/v1/pools/{pool}", Operation: "getPool"}.with(param{"pool", o.Pool}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(PoolView)
+	return Request{Method: "GET", Path: "/v1/pools/{pool}", Operation: "getPool"}.with(param{"pool", o.Pool}, param{"state", o.State}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(PoolView)
 }
 
 // TakeTasks is the operation POST /v1/pools/{pool}/work. Get the session's share of a pool's tasks,
@@ -3486,7 +3488,8 @@ type LastError struct {
 // since 1970.
 //
 // `result`: `finished`, `failed`, or the event by which the worker lost the job, such as `released`.
-// `worker`: the name of the worker, or the name or id of its session.
+// `worker`: the name of the worker, or the name or id of its session. A job that was removed while it
+// waited is `cancelled`, with an empty `worker`.
 type LastRun struct {
 	Result string `json:"result"`
 	Worker string `json:"worker"`
@@ -3590,6 +3593,8 @@ type LockHolder struct {
 	// milliseconds
 	HeldForMs int64  `json:"held_for_ms"`
 	Note      string `json:"note,omitzero"`
+	// the grant is revoked, and ends within this time unless its holder releases it earlier
+	RevokedEndsInMs *int64 `json:"revoked_ends_in_ms,omitzero"`
 }
 
 // LockPage is a schema of the API. Locks with holders or waiters; pass `next` as `after` to get the
@@ -4556,6 +4561,8 @@ type SemaphoreHolder struct {
 	// milliseconds
 	HeldForMs int64  `json:"held_for_ms"`
 	Note      string `json:"note,omitzero"`
+	// the grant is revoked, and ends within this time unless its holder releases it earlier
+	RevokedEndsInMs *int64 `json:"revoked_ends_in_ms,omitzero"`
 }
 
 // SemaphoreInUse is a schema of the API. The semaphore has holders or waiters.
@@ -4705,7 +4712,8 @@ type SessionRenewed struct {
 // Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to `GET
 // /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages. `revoked`: the
 // grants that the session must release, or name in its renewals; only the first ones if there are more
-// than a page has. `principal`: that has opened it; absent if access control was off.
+// than a page has. `principal`: that has opened it; absent if access control was off. It was opened or
+// last renewed `renewed_ms_ago`, for `renewed_for_ms`, which can be more than its TTL.
 type SessionView struct {
 	Session string  `json:"session"`
 	Name    string  `json:"name"`
@@ -4726,6 +4734,10 @@ type SessionView struct {
 	MoreWaits     int64          `json:"more_waits,omitzero"`
 	Revoked       []RevokedGrant `json:"revoked,omitzero"`
 	Principal     string         `json:"principal,omitzero"`
+	// milliseconds
+	RenewedMsAgo *int64 `json:"renewed_ms_ago,omitzero"`
+	// milliseconds
+	RenewedForMs *int64 `json:"renewed_for_ms,omitzero"`
 }
 
 // SessionWait is a schema of the API. An object that the session waits for, and its position in the
@@ -4874,6 +4886,8 @@ type TaskView struct {
 	LastError    *LastError `json:"last_error"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
+	// the grant is revoked, and ends within this time unless its holder releases it earlier
+	RevokedEndsInMs *int64 `json:"revoked_ends_in_ms,omitzero"`
 }
 
 // TasksFinished is a schema of the API. The ids of the finished tasks, and the refused ones.
@@ -4991,6 +5005,8 @@ type TicketView struct {
 	Orphaned  bool              `json:"orphaned"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
+	// the grant is revoked, and ends within this time unless its holder releases it earlier
+	RevokedEndsInMs *int64 `json:"revoked_ends_in_ms,omitzero"`
 }
 
 // TokenChecked is a schema of the API. `valid`: a current grant has the token. `current_token`: of the
@@ -5068,6 +5084,7 @@ type Touched struct {
 // A point is the mean of the samples that this node took, or null if it took none. Without a name, it
 // is the sum over the `objects` that the client may read, or their maximum if the series ends with
 // `_ms`. `complete` is false if the node has no samples of some of them, because there are too many.
+// `current` has the present value of each series that is not a rate.
 type Trends struct {
 	StartMs int64 `json:"start_ms"`
 	// milliseconds
@@ -5075,6 +5092,7 @@ type Trends struct {
 	Series   map[string][]*float64 `json:"series"`
 	Objects  int64                 `json:"objects"`
 	Complete bool                  `json:"complete"`
+	Current  map[string]float64    `json:"current,omitzero"`
 }
 
 // TubeFailures is a schema of the API. The groups of failures, largest first. `complete` is false if
@@ -5347,7 +5365,7 @@ type Worked struct {
 // Without both, it waits for work.
 //
 // It has either a `tube` or a `pool`. `worker` is the name that it has sent to reserve jobs.
-// `cancel_requested`: the worker is asked to stop its job.
+// `cancel_requested`: the worker is asked to stop its job. `name`: that of the job.
 type WorkerActivity struct {
 	Tube    string `json:"tube,omitzero"`
 	Pool    string `json:"pool,omitzero"`
@@ -5358,6 +5376,7 @@ type WorkerActivity struct {
 	// milliseconds
 	HeldForMs       *int64 `json:"held_for_ms,omitzero"`
 	CancelRequested bool   `json:"cancel_requested,omitzero"`
+	Name            string `json:"name,omitzero"`
 }
 
 // Workers is a schema of the API. The work in progress, and then the waiting workers, in tubes and

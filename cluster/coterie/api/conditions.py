@@ -20,7 +20,7 @@ _MINUTE_MS: Final = 60_000
 _HOUR_MS: Final = 60 * _MINUTE_MS
 
 LONG_RUN_MS: Final = 30 * _MINUTE_MS
-"""Schedules and cron jobs leave out a run while the last one continues. That is normal until it has taken this long."""
+"""A job or a cron job that keeps its tube, schedule or lock from making progress is normal until it has taken this long."""
 
 Severity: TypeAlias = Literal["warning", "critical"]
 
@@ -95,6 +95,7 @@ CONDITIONS: Final = {
     "run_overdue": Condition("schedule", "Run does not end", "RunOverdue", "2m", LONG_RUN_MS),
     "runs_missed": Condition("schedule", "Missed runs", "RunsMissed", "0s", -15 * _MINUTE_MS),
     "tube_behind": Condition("tube", "Tube behind", "JobsWaiting", "2m", 5 * _MINUTE_MS),
+    "pool_behind": Condition("pool", "Pool behind", "JobsWaiting", "2m", 5 * _MINUTE_MS),
     "lock_wait": Condition("lock", "Long wait for a lock", "LockWaitLong", "8m", _MINUTE_MS),
     "semaphore_wait": Condition("semaphore", "Long wait for a semaphore", "NothingFree", "2m", 10 * _MINUTE_MS),
     "resource_wait": Condition("resource", "Long wait for a ticket", "NothingFree", "2m", 10 * _MINUTE_MS),

@@ -6,7 +6,7 @@ Commands have the numbers 5, 6, 30 and 31, outcomes 7, 9, 10 and 30 to 32.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
 import msgspec
@@ -14,7 +14,7 @@ from msgspec import Meta
 
 from coterie.api import limits
 from coterie.api.holds import HoldNumber, Poll, WasRevoked
-from coterie.api.revocations import Revoke
+from coterie.api.revocations import Revoke, RevokedEndsInMs
 from coterie.api.schema.base import (
     Command,
     GrantId,
@@ -350,11 +350,14 @@ class LocksReleased(Outcome, frozen=True, tag=32):
 class LockHolder(msgspec.Struct, frozen=True, omit_defaults=True):
     """One holder."""
 
+    newer: ClassVar[Mapping[str, int]] = {"revoked_ends_in_ms": 2}
+
     session: str
     token: Token
     mode: Mode
     held_for_ms: Ms
     note: str | None = None
+    revoked_ends_in_ms: RevokedEndsInMs | None = None
 
 
 class LockWaiter(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Mapping
+from typing import ClassVar, Final
 
 import msgspec
 
 from coterie.api.conditions import WarningGroup
 from coterie.api.schema.fields import Ms
-from coterie.api.schema.operations import PREFIX, Query, parse_text, read
+from coterie.api.schema.operations import PREFIX, Query, choice, parse_text, read
 
 
 class Warnings(msgspec.Struct, frozen=True):
@@ -28,8 +29,10 @@ class WorkerActivity(msgspec.Struct, frozen=True, omit_defaults=True):
     """A worker has had a `job` or a `task` for `held_for_ms`. Without both, it waits for work.
 
     It has either a `tube` or a `pool`. `worker` is the name that it has sent to reserve jobs.
-    `cancel_requested`: the worker is asked to stop its job.
+    `cancel_requested`: the worker is asked to stop its job. `name`: that of the job.
     """
+
+    newer: ClassVar[Mapping[str, int]] = {"name": 2}
 
     tube: str | None = None
     pool: str | None = None
@@ -39,6 +42,7 @@ class WorkerActivity(msgspec.Struct, frozen=True, omit_defaults=True):
     task: str | None = None
     held_for_ms: Ms | None = None
     cancel_requested: bool = False
+    name: str | None = None
 
 
 class Workers(msgspec.Struct, frozen=True):
@@ -57,25 +61,17 @@ class Trends(msgspec.Struct, frozen=True):
     A point is the mean of the samples that this node took, or null if it took none. Without a name, it is
     the sum over the `objects` that the client may read, or their maximum if the series ends with `_ms`.
     `complete` is false if the node has no samples of some of them, because there are too many.
+    `current` has the present value of each series that is not a rate.
     """
+
+    newer: ClassVar[Mapping[str, int]] = {"current": 2}
 
     start_ms: int
     step_ms: Ms
     series: dict[str, list[float | None]]
     objects: int
     complete: bool
-
-
-def _choice(name: str, values: tuple[str, ...], meaning: str) -> Query:
-    """Return a parameter with one of some values. The first one is the default."""
-
-    def parse(text: str) -> str:
-        if text in values:
-            return text
-        raise ValueError(f'"{text[:40]}" is unknown; use {" or ".join(values)}')
-
-    schema = {"type": "string", "enum": list(values), "default": values[0]}
-    return Query(name, parse, values[0], schema, meaning)
+    current: dict[str, float] | None = None
 
 
 RIGHTS: Final = {"tube": "jobs", "pool": "tasks", "room": "rooms"}
@@ -98,9 +94,9 @@ OPERATIONS = (
         "GET /v1/trends",
         Trends,
         query=(
-            _choice("kind", tuple(RIGHTS), "the kind of object"),
+            choice("kind", tuple(RIGHTS), "the kind of object", "tube"),
             Query("name", parse_text, "", PREFIX.schema, "only this object; default: all"),
-            _choice("period", ("hour", "day"), "the last hour, or the last day"),
+            choice("period", ("hour", "day"), "the last hour, or the last day", "hour"),
         ),
         summary="Show the recent values of tubes, pools or rooms, as this node has sampled them.",
     ),

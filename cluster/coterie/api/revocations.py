@@ -17,6 +17,12 @@ from coterie.api.schema.base import Command, Outcome, Refusal, Value, Verb
 from coterie.api.schema.fields import Ms, Name, Token, WaitMs
 
 Reason = Annotated[Name, Meta(description='why, such as "deploy 812"; the holder sees it')]
+RevokedEndsInMs = Annotated[
+    Ms,
+    Meta(
+        description="the grant is revoked, and ends within this time unless its holder releases it earlier"
+    ),
+]
 Force = Annotated[
     bool,
     Meta(

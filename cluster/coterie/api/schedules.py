@@ -338,7 +338,8 @@ class LastRun(Value, frozen=True):
     """An attempt at a job of a schedule that has ended, at `ended_at_ms` since 1970.
 
     `result`: `finished`, `failed`, or the event by which the worker lost the job, such as `released`.
-    `worker`: the name of the worker, or the name or id of its session.
+    `worker`: the name of the worker, or the name or id of its session. A job that was removed while it waited
+    is `cancelled`, with an empty `worker`.
     """
 
     result: str

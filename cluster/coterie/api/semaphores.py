@@ -5,6 +5,7 @@ Commands and outcomes have the numbers 20 to 29.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, ClassVar
 
 import msgspec
@@ -12,7 +13,7 @@ from msgspec import Meta
 
 from coterie.api import limits
 from coterie.api.holds import HoldNumber, WasRevoked
-from coterie.api.revocations import Revoke
+from coterie.api.revocations import Revoke, RevokedEndsInMs
 from coterie.api.schema.base import (
     Command,
     GrantId,
@@ -314,11 +315,14 @@ class SemaphoreInUse(Occupied, frozen=True, tag=27):
 class SemaphoreHolder(msgspec.Struct, frozen=True, omit_defaults=True):
     """One grant."""
 
+    newer: ClassVar[Mapping[str, int]] = {"revoked_ends_in_ms": 2}
+
     session: str
     token: Token
     units: int
     held_for_ms: Ms
     note: str | None = None
+    revoked_ends_in_ms: RevokedEndsInMs | None = None
 
 
 class SemaphoreWaiter(msgspec.Struct, frozen=True, omit_defaults=True):

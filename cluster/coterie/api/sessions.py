@@ -5,6 +5,7 @@ Commands and outcomes have the numbers 1 to 4, and some are among those of `revo
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar
 
 import msgspec
@@ -80,6 +81,9 @@ HoldsRevision = Annotated[
 
 KEEPER_NONCE = "released"
 """The id of a session that keeps a lock after a release with `after` ends with this."""
+
+OUTER_SESSION = "outer_session"
+"""If the meta of a session has this member, the session with that id waits for whatever this one waits for."""
 
 
 def id_of(session: str) -> str:
@@ -286,7 +290,10 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
     `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages.
     `revoked`: the grants that the session must release, or name in its renewals; only the first ones if
     there are more than a page has. `principal`: that has opened it; absent if access control was off.
+    It was opened or last renewed `renewed_ms_ago`, for `renewed_for_ms`, which can be more than its TTL.
     """
+
+    newer: ClassVar[Mapping[str, int]] = {"renewed_ms_ago": 2, "renewed_for_ms": 2}
 
     session: str
     name: str | None
@@ -302,6 +309,8 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
     more_waits: int = 0
     revoked: tuple[RevokedGrant, ...] = ()
     principal: str = ""
+    renewed_ms_ago: Ms | None = None
+    renewed_for_ms: Ms | None = None
 
 
 class SessionPage(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -5,7 +5,7 @@ Commands and outcomes have the numbers 40 to 49, and one is among those of `revo
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, ClassVar
 from urllib.parse import quote
 
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.holds import HoldNumber, Poll, WasRevoked
-from coterie.api.revocations import Revoke
+from coterie.api.revocations import Revoke, RevokedEndsInMs
 from coterie.api.schema.base import (
     Command,
     GrantId,
@@ -521,6 +521,8 @@ class TicketView(msgspec.Struct, frozen=True):
     has ended or removed it; it stays only for its drain or its last claim.
     """
 
+    newer: ClassVar[Mapping[str, int]] = {"revoked_ends_in_ms": 2}
+
     ticket: str
     issuer: str
     token: Token
@@ -536,6 +538,7 @@ class TicketView(msgspec.Struct, frozen=True):
     drained: bool = False
     orphaned: bool = False
     principal: Owner = msgspec.UNSET
+    revoked_ends_in_ms: RevokedEndsInMs | None = None
 
 
 class ClaimWaiter(msgspec.Struct, frozen=True):

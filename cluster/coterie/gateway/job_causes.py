@@ -36,7 +36,7 @@ def explain(
     if not may_read(cause.tube.name):
         text = f"{subject} is in a tube that you may not read"
         return JobExplained(job.id, part, None, None, text, "use a token that may read that tube")
-    why, advice = _texts(cause, reason, now_ms)
+    why, advice = _texts(store, cause, reason, now_ms)
     if reason == "failed" and part is not None:
         advice = f"after a fix, {_retry(job if job.state == FAILED else cause)}; finished parts do not run again"
     named = f'{subject} ("{cause.name}")' if cause.name else subject
@@ -78,7 +78,7 @@ def _reason(store: JobStore, job: Job) -> WaitReason:
     return "queued" if tube.waiters or any(tube.running()) else "no_worker"
 
 
-def _texts(job: Job, reason: WaitReason, now_ms: int) -> tuple[str, str]:
+def _texts(store: JobStore, job: Job, reason: WaitReason, now_ms: int) -> tuple[str, str]:
     """Return the predicate of a sentence about a job, and the advice."""
     tube, error = job.tube.name, error_of(job)
     after = "" if error is None else f" after {error.type}: {error.message[:200]}"
@@ -105,7 +105,10 @@ def _texts(job: Job, reason: WaitReason, now_ms: int) -> tuple[str, str]:
         assert job.reservation is not None
         held, worker = job.reservation, job.reservation.worker or "its worker"
         advice = f"if it hangs, keep it for a retry with {command('jobs fail', job.id, '--force')}, and restart its worker"
-        return f"has run for {roughly(max(0, now_ms - held.since_ms))} in {worker}", advice
+        return (
+            f"has run for {roughly(store.core.outages.age_ms(held.since_ms, now_ms))} in {worker}",
+            advice,
+        )
     return {
         "paused": ("waits, because the tube is paused", f"run {command('jobs resume', tube)}"),
         "no_worker": (

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from array import array
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import islice
 from operator import add
 from typing import Final
 
@@ -149,7 +150,12 @@ class TrendStore:
             objects.popitem(last=False)
 
     def view(
-        self, label: str, period: str, is_wanted: Callable[[str], bool], known: Sequence[str]
+        self,
+        reading: Reading,
+        label: str,
+        period: str,
+        is_wanted: Callable[[str], bool],
+        known: Sequence[str],
     ) -> Trends:
         """Return the series of some objects together, until the last call of `sample`.
 
@@ -178,7 +184,28 @@ class TrendStore:
         is_complete = len(objects) < self._objects_max or not any(
             name not in objects and is_wanted(name) for name in known
         )
-        return Trends(start_ms, step_ms, series, len(found), is_complete)
+        # If there are too many objects, the current values are those of the objects in the chart.
+        existing = reading.machine.core.primitives[KINDS[label].kind].names
+        names = (
+            name
+            for name in dict.fromkeys([*objects, *known])
+            if name in existing and is_wanted(name)
+        )
+        current = _current(reading, label, islice(names, self._objects_max))
+        return Trends(start_ms, step_ms, series, len(found), is_complete, current)
+
+
+def _current(reading: Reading, label: str, names: Iterable[str]) -> dict[str, float]:
+    """Return the present values of some objects together, except for rates."""
+    found = [KINDS[label].read(reading, name, Counter()) for name in names]
+    current: dict[str, float] = {}
+    for series, (metric, state) in SERIES[label].items():
+        values = [_value(metrics[metric], state) for metrics in found]
+        if series.endswith("_ms"):
+            current[series] = round(1_000 * max(values, default=0))
+        elif not series.endswith("_per_minute"):
+            current[series] = sum(values)
+    return current
 
 
 def _value(value: float | Mapping[str, float], state: str) -> float:

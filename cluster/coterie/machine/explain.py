@@ -9,6 +9,10 @@ of the holders to. The search starts with all waiting sessions, up to a bound, a
 each session whose wait could end without the others. The remaining sessions are stuck until a wait
 times out, a session ends, a limit is raised, or a holder releases something while it waits. Sessions
 beyond the bound count as able to continue: a small bound can hide a deadlock, but not invent one.
+
+A command such as `coterie lock` waits for the commands that its script starts. So the waits of a session
+also count for the outer session that it names.
+
 Source: Holt (1972): knots; Chandy, Misra & Haas (1983): the AND and the OR model.
 """
 
@@ -35,6 +39,9 @@ STEPS_MAX = 10_000
 _SCANNED_MAX = 200_000
 _SESSIONS_PER_START_MAX = 100
 """Limits of the search for all deadlocks: sessions that are checked for waits, and size of one graph."""
+
+_NESTED_MAX = 32
+"""Maximum number of sessions to examine within one session."""
 
 BLOCKERS_SHOWN_MAX = 100
 """Maximum number for one object, and of the objects in one explanation."""
@@ -200,7 +207,7 @@ def _waiting_holders(core: Core) -> tuple[list[str], bool]:
             if blocker.position is not None or steps <= 0:
                 break
             seen.add((entry.kind, name))
-            if blocker.session in waiting:
+            if blocker.session is not None and next(_with_nested(core, blocker.session), None):
                 found[blocker.session] = None
     return list(found), steps > 0 and len(core.sessions) <= _SCANNED_MAX
 
@@ -234,7 +241,7 @@ def _want(
         waits=entry is not None,
         holds=holds,
         position=position,
-        waited_ms=None if entry is None else max(0, now_ms - entry.since_ms),
+        waited_ms=None if entry is None else core.outages.age_ms(entry.since_ms, now_ms),
         ends_in_ms=None if entry is None else entry.expires_in_ms(now_ms),
         refusal=refusal,
         obstacles=obstacles,
@@ -253,6 +260,16 @@ def _refusal_and_blockers(
 
 def _entries(session: Session | None) -> Collection[QueueEntry]:
     return () if session is None or session.entries is None else session.entries.values()
+
+
+def _with_nested(core: Core, id: str) -> Iterator[tuple[str, QueueEntry]]:
+    """Yield the waits of a session and of those within it, each with the id of the session that waits."""
+    sessions = [] if (first := core.sessions.get(id)) is None else [first]
+    for session in islice(sessions, _NESTED_MAX):
+        yield from ((session.id, entry) for entry in _entries(session))
+        inner = islice(core.sessions.nested.get(session.id, {}).values(), _NESTED_MAX)
+        # Otherwise, any client could make the session of another principal look deadlocked.
+        sessions += (one for one in inner if one.principal == session.principal)
 
 
 def _obstacle(core: Core, blocker: Blocker, now_ms: int) -> Obstacle:
@@ -332,8 +349,8 @@ class _Graph:
                 return
             session = ahead.popleft()
             waits = [
-                self._wait(session, entry.kind, entry.names, entry)
-                for entry in _entries(self._core.sessions.get(session))
+                self._wait(waiter, entry.kind, entry.names, entry)
+                for waiter, entry in _with_nested(self._core, session)
                 if self._steps > 0
             ]
             if self._steps <= 0:

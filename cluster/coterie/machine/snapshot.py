@@ -20,11 +20,11 @@ it too.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from functools import reduce
 from itertools import chain
 from operator import itemgetter, or_
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, ClassVar, TypeVar
 
 import msgspec
 
@@ -70,6 +70,8 @@ class Head(Record):
 
 
 class _SessionRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"renewed_ms": 2, "renewed_for_ms": 2}
+
     token: int
     id: str
     ttl_ms: int
@@ -81,6 +83,8 @@ class _SessionRecord(Record):
     principal: str = ""
     is_temporary: bool = False
     is_opening: bool = False
+    renewed_ms: int = 0
+    renewed_for_ms: int = 0
 
 
 class _EndingRecord(Record):
@@ -147,6 +151,13 @@ class _PendingRecord(Record):
 
 class _TurnRecord(Record):
     turn: int
+
+
+class _OutageRecord(Record):
+    since: ClassVar[int] = 2
+
+    at_ms: int
+    lead_ms: int
 
 
 class _BacklogRecord(Record):
@@ -240,6 +251,7 @@ def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], Weighte
     yield "backlog", _BacklogRecord, _backlog(core.backlog, level)
     yield "releases", _BacklogRecord, _backlog(core.releases, level)
     yield "blocked", _BacklogRecord, _backlog(core.blocked, level)
+    yield "outages", _OutageRecord, ((1, [*lead]) for lead in core.outages.leads)
 
 
 def _sessions(core: Core) -> WeightedRows:
@@ -413,6 +425,8 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> tuple[Head, list
         _load_requests(core, reader, waits)
         _load_receivers(core, reader)
         _load_postponed_work(core, reader)
+        outages = reader.records("outages", _OutageRecord)
+        core.outages.leads = sorted({one.at_ms: one.lead_ms for one in outages}.items())
     except LookupError as error:
         raise ValueError(
             f"invalid snapshot: a record refers to {error}, which is missing"

@@ -64,6 +64,6 @@ class TemporarySessions(Primitive):
             return outcome
         if isinstance(outcome, Wait):
             session.is_opening = True
-            session.renew(outcome.deadline_ms)
+            session.extend(outcome.deadline_ms + session.ttl_ms)
         core.events.insert(first_event, core.start(session))
         return outcome

@@ -178,7 +178,7 @@ def _own_way() -> Off:
 
     The comparison of digests must find this bug.
     """
-    load, renew = snapshot_module.load, Session.renew
+    load, renew = snapshot_module.load, Core.renew
     loaded: set[int] = set()
 
     def marked(core: Core, *rest: Any) -> object:
@@ -186,12 +186,12 @@ def _own_way() -> Off:
         loaded.update(session.token for session in core.sessions)
         return head
 
-    def odd(self: Session, now_ms: int) -> None:
-        renew(self, now_ms)
-        if self.token in loaded:
-            self.deadline_ms += 1
+    def odd(self: Core, session: Session, ttl_ms: int = 0) -> None:
+        renew(self, session, ttl_ms)
+        if session.token in loaded:
+            session.deadline_ms += 1
 
-    return together(replaced(snapshot_module, load=marked), replaced(Session, renew=odd))
+    return together(replaced(snapshot_module, load=marked), replaced(Core, renew=odd))
 
 
 _ONCE = frozenset({"exactly once", "no exception in apply"})

@@ -180,3 +180,33 @@ async def test_an_ended_session_is_refused(api: Api) -> None:
     gone: Any = await api.get(f"/v1/explain?session={ann}")
     never: Any = await api.get("/v1/explain?session=999999-a")
     assert (gone.code, never.code) == ("session_expired", "session_not_found")
+
+
+@pytest.mark.parametrize("depth", [1, 2])
+async def test_a_deadlock_through_nested_sessions(api, depth):
+    outer = [await api.open(), await api.open()]
+    for session, name in zip(outer, "ab", strict=True):
+        await api.acquire(name, session)
+    for session, name in zip(outer, "ba", strict=True):
+        assert (await api.get("/v1/deadlocks")).body["deadlocks"] == []
+        inner = session
+        for _ in range(depth):
+            inner = await api.open(meta={"host": "app-1", "outer_session": str(inner), "pid": 1})
+        api.start(api.acquire(name, inner, wait="30s"))
+        await api.until_queued(name, 1)
+    [found] = (await api.get("/v1/deadlocks")).body["deadlocks"]
+    assert (found["likely"], sorted(found["sessions"])) == (True, sorted(outer))
+    assert (await api.get(f"/v1/explain?session={inner}")).body["deadlock"]["likely"]
+    await api.close_session(inner)
+    assert (await api.get("/v1/deadlocks")).body["deadlocks"] == []
+
+
+async def test_nested_sessions_that_take_turns_are_not_a_deadlock(api):
+    outer = await api.open()
+    await api.acquire("build", outer)
+    api.start(api.acquire("build", await api.open(), wait="30s"))
+    first, second = [await api.open(meta={"outer_session": str(outer)}) for _ in range(2)]
+    await api.acquire("link", first)
+    api.start(api.acquire("link", second, wait="30s"))
+    await api.until_queued("link", 1)
+    assert (await api.get("/v1/deadlocks")).body["deadlocks"] == []

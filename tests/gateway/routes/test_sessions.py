@@ -47,6 +47,8 @@ async def test_a_session_shows_its_name_grants_and_waits(any_api: Api) -> None:
         "waits": [],
         "holds_revision": 1,
         "revoked": [],
+        "renewed_ms_ago": 0,
+        "renewed_for_ms": 30_000,
     }
     waits = (await any_api.get(f"/v1/sessions/{waiter}")).body
     assert waits["waits"] == [{"kind": "lock", "name": "orders", "position": 1}]

@@ -269,6 +269,7 @@ async def test_show_a_resource(any_api: Api) -> None:
                 "labels": {},
                 "drained": False,
                 "orphaned": False,
+                "revoked_ends_in_ms": None,
             },
             {
                 "ticket": "a",
@@ -283,6 +284,7 @@ async def test_show_a_resource(any_api: Api) -> None:
                 "labels": {},
                 "drained": False,
                 "orphaned": False,
+                "revoked_ends_in_ms": None,
             },
         ],
         "waiters": [

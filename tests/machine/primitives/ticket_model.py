@@ -37,12 +37,22 @@ def ticket_view(
     is_text: bool,
     claim: tuple[str, int, int] | None,
     orphaned: bool = False,
+    ends_in_ms: int | None = None,
 ) -> TicketView:
     """Return the state of a ticket; `claim` is (session, token, held_for_ms)."""
     size = None if data is None else len(data)
     held = claim or (None, None, None)
     return TicketView(
-        ticket, issuer, token, issued_for_ms, data, is_text, size, *held, orphaned=orphaned
+        ticket,
+        issuer,
+        token,
+        issued_for_ms,
+        data,
+        is_text,
+        size,
+        *held,
+        orphaned=orphaned,
+        revoked_ends_in_ms=ends_in_ms,
     )
 
 
@@ -322,6 +332,9 @@ class TicketModel(PrimitiveModel):
                 t.is_text,
                 None if t.claim is None else (t.claim[0], t.claim[1], self.time_ms - t.claim[2]),
                 t.is_orphan,
+                self.find(t.claim[0]).ends_ms - self.time_ms
+                if t.claim and t.claim[1] in self.revocations
+                else None,
             )
             for t in self.of(name)
         ]

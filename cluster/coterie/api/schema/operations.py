@@ -280,6 +280,18 @@ def parse_switch(text: str) -> bool:
     raise ValueError(f'"{text[:40]}" is unknown; use true or false')
 
 
+def choice(name: str, values: tuple[str, ...], meaning: str, default: str | None = None) -> Query:
+    """Return a parameter with one of some values."""
+
+    def parse(text: str) -> str:
+        if text in values:
+            return text
+        raise ValueError(f'"{text[:40]}" is unknown; use {" or ".join(values)}')
+
+    schema = {"type": "string", "enum": list(values)} | ({"default": default} if default else {})
+    return Query(name, parse, default, schema, meaning)
+
+
 def switch(name: str, meaning: str) -> Query:
     """Return a query parameter that is `true` or `false`, and false by default."""
     return Query(name, parse_switch, False, {"type": "boolean", "default": False}, meaning)

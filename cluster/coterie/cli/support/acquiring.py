@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from http import HTTPStatus
 
 from coterie.api.schema.durations import roughly
-from coterie.api.sessions import id_of
+from coterie.api.sessions import OUTER_SESSION, id_of
 from coterie.cli.support.handles import VARIABLE, Handle, inherited_handle
 from coterie.cli.support.options import echo_err
 from coterie.cli.support.waiting import showing_wait
@@ -58,6 +58,8 @@ async def acquire(
     """
     until_ms, ttl_ms = connection.clock() + wait_ms, min(handle.ttl_ms, WAITING_TTL_MS)
     renewed_ms = 0
+    if outer := next(iter(_outer_sessions()), None):
+        meta = {OUTER_SESSION: outer, **(meta or {})}
 
     async def keep_alive() -> None:
         nonlocal renewed_ms
@@ -120,10 +122,8 @@ async def _warn_of_expiry(connection: Connection) -> None:
             )
 
 
-async def _wait_for_others(
-    connection: Connection, handle: Handle, until_ms: int
-) -> tuple[Response, RenewedSession]:
-    """Wait for the grant, unless the only holder is an earlier step or an outer `coterie lock`."""
+def _outer_sessions() -> dict[str, str]:
+    """Return the sessions that hold something for this command, by id, each with its description."""
     own = {}
     if session := os.environ.get("COTERIE_SESSION_ID"):
         own[session] = "the coterie command that has started this one; run the program directly"
@@ -131,7 +131,14 @@ async def _wait_for_others(
         own[id_of(held.session)] = (
             f"the handle in {VARIABLE}; to use it, leave out the name, or else release it first"
         )
-    if own:
+    return own
+
+
+async def _wait_for_others(
+    connection: Connection, handle: Handle, until_ms: int
+) -> tuple[Response, RenewedSession]:
+    """Wait for the grant, unless the only holder is an earlier step or an outer `coterie lock`."""
+    if own := _outer_sessions():
         try:
             return await _wait(connection, handle, 0)
         except Occupied as error:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from coterie.api.tasks import REMOVED_SUFFIX
 from coterie.client.functions.limits import Limits, read_limits, write_limit
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
@@ -66,7 +67,7 @@ class Declarations:
     ) -> None:
         self._client, self._prefix, self._command = client, schedule_prefix(owner), command
         self._lock_name = f"{owner}.schedules"
-        self._removed = client.pool(f"{owner}.removed")
+        self._removed = client.pool(owner + REMOVED_SUFFIX)
         self.declared = {Item("schedule", name): _whole(value) for name, value in schedules.items()}
         self._limits, self._tube_prefix = limits, tube_prefix
         for name, each in limits.items():

@@ -76,7 +76,7 @@ def show(context: ReadContext, request: ParsedRequest) -> Explained:
 
 
 def _wanted(want: WantedObject, session: str, context: ReadContext) -> ExplainedWait:
-    shown = [_in_the_way(obstacle, context.now_ms) for obstacle in want.obstacles]
+    shown = [_in_the_way(obstacle, context) for obstacle in want.obstacles]
     holders = [one for one in shown if one.position is None]
     ahead = [one for one in shown if one.position is not None]
     lacking = _lacking(want, context)
@@ -141,13 +141,13 @@ def _lacking(want: WantedObject, context: ReadContext) -> Problem | None:
     return problem_of(outcome)
 
 
-def _in_the_way(obstacle: Obstacle, now_ms: int) -> BlockerView:
+def _in_the_way(obstacle: Obstacle, context: ReadContext) -> BlockerView:
     blocker = obstacle.blocker
     return BlockerView(
         session=blocker.session,
         token=blocker.token,
         position=blocker.position,
-        since_ms_ago=max(0, now_ms - blocker.since_ms),
+        since_ms_ago=context.machine.core.outages.age_ms(blocker.since_ms, context.now_ms),
         session_expires_in_ms=obstacle.expires_in_ms,
         note=blocker.note,
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import chain, islice
 from typing import Final
@@ -63,32 +63,37 @@ def show_warnings(context: ReadContext, request: ParsedRequest) -> Warnings:
 def show_workers(context: ReadContext, request: ParsedRequest) -> Workers:
     """Return what the workers do."""
     tubes, pools = _tubes_and_pools(context, request)
-    found = [*islice(_activities(tubes, pools, context.now_ms), ACTIVITIES_MAX + 1)]
+    age_ms = partial(context.machine.core.outages.age_ms, now_ms=context.now_ms)
+    found = [*islice(_activities(tubes, pools, age_ms), ACTIVITIES_MAX + 1)]
     is_complete = len(found) <= ACTIVITIES_MAX and max(len(tubes), len(pools)) <= STEPS_MAX
     return Workers(found[:ACTIVITIES_MAX], is_complete)
 
 
-def _activities(tubes: list[Tube], pools: list[TaskPool], now_ms: int) -> Iterator[WorkerActivity]:
+def _activities(
+    tubes: list[Tube], pools: list[TaskPool], age_ms: Callable[[int], int]
+) -> Iterator[WorkerActivity]:
     """Yield the waiting workers last, so that no busy one looks idle in a list that is cut."""
     for tube in tubes:
         for job in tube.running():
             reservation = job.reservation
             assert reservation is not None
-            held_ms = max(0, now_ms - reservation.since_ms)
             yield WorkerActivity(
                 tube=tube.name,
                 session=reservation.session,
                 worker=reservation.worker,
                 job=job.id,
-                held_for_ms=held_ms,
+                held_for_ms=age_ms(reservation.since_ms),
+                name=job.name,
                 cancel_requested=reservation.cancel_requested,
             )
     for pool in pools:
         for worker in pool.workers.values() if pool.counts[HELD] else ():
             for task in worker.held.values():
-                held_ms = max(0, now_ms - task.since_ms)
                 yield WorkerActivity(
-                    pool=pool.name, session=task.session, task=task.id, held_for_ms=held_ms
+                    pool=pool.name,
+                    session=task.session,
+                    task=task.id,
+                    held_for_ms=age_ms(task.since_ms),
                 )
     for tube in tubes:
         for waiter in tube.waiters:
@@ -106,9 +111,12 @@ def show_trends(context: ReadContext, request: ParsedRequest) -> Trends:
     existing, counted = core.primitives[kind].names, core.tallies.by_kind[kind]
     if name:
         known = [name] if name in existing or name in counted else []
-        return context.trends.view(label, period, lambda one: one == name, known)
-    known = [*_names(existing, request, right), *counted]
-    return context.trends.view(label, period, partial(request.principal.may, "read", right), known)
+        is_wanted: Callable[[str], bool] = name.__eq__
+    else:
+        known = [*_names(existing, request, right), *counted]
+        is_wanted = partial(request.principal.may, "read", right)
+    reading = Reading(context.machine, context.now_ms, context.wall_ms())
+    return context.trends.view(reading, label, period, is_wanted, known)
 
 
 ROUTES = routes(

@@ -87,7 +87,7 @@ def show_all(context: ReadContext, request: ParsedRequest) -> SessionPage:
 def _view(
     context: ReadContext, request: ParsedRequest, session: Session, after: tuple[int, int] = (0, 0)
 ) -> SessionView:
-    """Return the state of a session, with the number of units that it holds of each semaphore."""
+    """Return the state of a session, with its last renewal and the units that it holds of each semaphore."""
     view = context.machine.sessions.view_of(
         session, context.now_ms, *after, request.query["entries"]
     )
@@ -101,7 +101,10 @@ def _view(
     holds = [
         replace(one, token=0) if one.kind == context.machine.jobs.kind else one for one in holds
     ]
-    return replace(view, holds=holds)
+    if not session.renewed_for_ms:
+        return replace(view, holds=holds)
+    ago_ms = context.machine.core.outages.age_ms(session.renewed_ms, context.now_ms)
+    return replace(view, holds=holds, renewed_ms_ago=ago_ms, renewed_for_ms=session.renewed_for_ms)
 
 
 ROUTES = routes(

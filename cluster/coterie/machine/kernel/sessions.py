@@ -23,7 +23,7 @@ from sortedcontainers import SortedKeyList
 from coterie.api import limits
 from coterie.api.revocations import RevokedGrant
 from coterie.api.schema.base import SessionExpired, SessionNotFound
-from coterie.api.sessions import OpenSession, SessionHold, SessionView, SessionWait
+from coterie.api.sessions import OUTER_SESSION, OpenSession, SessionHold, SessionView, SessionWait
 from coterie.machine.kernel import ksuids
 from coterie.machine.kernel.accounts import OBJECT_BYTES, Accounts
 from coterie.machine.kernel.holds import SessionHolds
@@ -39,6 +39,7 @@ If a session can have several grants of an object, the part is the token: ("lock
 
 # Without leading zeros and capitals, an id has only one spelling.
 _ID = re.compile(r"([1-9a-f][0-9a-f]{0,15})-.+", re.DOTALL)
+_OUTER = re.compile(rb'"%b":"([\w-]{1,100})"' % OUTER_SESSION.encode())
 
 
 @dataclass(slots=True, eq=False)
@@ -80,6 +81,7 @@ class Session:
         principal: the principal that has opened it. Its grants count for this principal, too.
         is_temporary: an acquire has opened it, and it is closed when it holds and waits for nothing.
         is_opening: the acquire that has opened it still waits, so no client knows the session or its deadline.
+        renewed_ms, renewed_for_ms: the cluster time and the length of its last renewal; 0 if they are not known.
         accounts: set by `Sessions.add`.
     """
 
@@ -95,6 +97,8 @@ class Session:
     principal: str = ""
     is_temporary: bool = False
     is_opening: bool = False
+    renewed_ms: int = 0
+    renewed_for_ms: int = 0
     accounts: Accounts = field(init=False, repr=False)
     is_ending: bool = False
     has_expired: bool = False
@@ -110,11 +114,6 @@ class Session:
     def is_revoked(self) -> bool:
         """Whether the whole session is revoked."""
         return self.revoked is not None and self.token in self.revoked
-
-    def renew(self, now_ms: int) -> None:
-        """Let the session live for at least a whole TTL from now, unless it has a revocation."""
-        if not self.revoked:
-            self.extend(now_ms + self.ttl_ms)
 
     def extend(self, deadline_ms: int) -> None:
         """Let the session live at least until this time."""
@@ -133,6 +132,14 @@ class Session:
             return (revoked[self.token].grant,)
         unknown = (one.grant for one in revoked.values() if one.grant.hold not in known)
         return tuple(islice(unknown, most))
+
+    def revoked_ends_in_ms(self, token: int, now_ms: int) -> int | None:
+        """Return the time after which a revoked grant has certainly ended; None if it is not revoked."""
+        revocation = (self.revoked or {}).get(token)
+        if revocation is None and not self.is_revoked:
+            return None
+        deadline_ms = self.deadline_ms if revocation is None else revocation.deadline_ms
+        return max(0, deadline_ms - now_ms)
 
     def ensure_holds(self, used: Iterable[int] = ()) -> SessionHolds:
         """Return `holds`, and create it if necessary. `used` is passed to a new `SessionHolds`."""
@@ -239,9 +246,10 @@ class Sessions:
 
     Attributes:
         ending: the ending sessions by id.
+        nested: the sessions that name an outer one, by its id and their own. No outcome depends on it.
     """
 
-    __slots__ = ("_accounts", "_by_id", "_in_order", "_position", "_tokens", "ending")
+    __slots__ = ("_accounts", "_by_id", "_in_order", "_position", "_tokens", "ending", "nested")
 
     def __init__(
         self, tokens: Tokens, accounts: Accounts, position: Callable[[QueueEntry], int]
@@ -258,6 +266,7 @@ class Sessions:
         self._by_id: dict[str, Session] = {}
         self._in_order = SortedKeyList(key=attrgetter("token"))
         self.ending: dict[str, Session] = {}
+        self.nested: dict[str, dict[str, Session]] = {}
 
     def __len__(self) -> int:
         return len(self._by_id)
@@ -276,7 +285,7 @@ class Sessions:
         session = Session(
             id, token, command.ttl_ms, 0, command.name, command.meta, command.sweep_ms, principal
         )
-        session.renew(now_ms)
+        session.extend(now_ms + command.ttl_ms)
         self.add(session)
         return session
 
@@ -286,6 +295,8 @@ class Sessions:
         self._in_order.add(session)
         session.accounts = self._accounts
         self._accounts.add(session)
+        if session.meta and (outer := _outer_in(session.meta)):
+            self.nested.setdefault(outer, {})[session.id] = session
 
     def get(self, id: str) -> Session | None:
         """Return the live session with this id. Commands of all other sessions are refused."""
@@ -301,6 +312,10 @@ class Sessions:
         session.is_ending = False
         del self._by_id[session.id]
         self._in_order.remove(session)
+        if session.meta and (outer := _outer_in(session.meta)):
+            del self.nested[outer][session.id]
+            if not self.nested[outer]:
+                del self.nested[outer]
         for owned_key in session.owned:
             self._accounts.count_grant(session.principal, owned_key, -1)
         for revocation in (session.revoked or {}).values():
@@ -404,6 +419,12 @@ class Sessions:
             revoked=session.revoked_grants(room),
             principal=session.principal,
         )
+
+
+def _outer_in(meta: bytes) -> str | None:
+    """Return the id of the outer session, if the meta of a session names one."""
+    match = _OUTER.search(meta)
+    return None if match is None else match[1].decode()
 
 
 def token_of(id: str) -> int:

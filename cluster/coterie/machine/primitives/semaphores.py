@@ -390,7 +390,12 @@ class Semaphores(Primitive):
             return None
         holders = [
             SemaphoreHolder(
-                grant.session, token, grant.units, max(0, now_ms - grant.since_ms), grant.note
+                grant.session,
+                token,
+                grant.units,
+                self._core.outages.age_ms(grant.since_ms, now_ms),
+                grant.note,
+                self._core.holder(grant.session).revoked_ends_in_ms(token, now_ms),
             )
             for token, grant in islice(semaphore.holders.items(), limits.SHOWN_MAX)
         ]
@@ -400,7 +405,7 @@ class Semaphores(Primitive):
                 units=entry.units,
                 priority=entry.priority,
                 position=position,
-                waited_ms=max(0, now_ms - entry.since_ms),
+                waited_ms=self._core.outages.age_ms(entry.since_ms, now_ms),
                 expires_in_ms=entry.expires_in_ms(now_ms),
                 note=entry.note,
             )

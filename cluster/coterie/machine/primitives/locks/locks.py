@@ -299,7 +299,7 @@ class Locks(Primitive):
         Args:
             most: maximum number of holders, and of waiters.
         """
-        lock = self._by_name.get(name)
+        core, lock = self._core, self._by_name.get(name)
         if lock is None:
             return LockView(name, None, [], [], 0, None)
         holders = [
@@ -307,8 +307,9 @@ class Locks(Primitive):
                 grant.session,
                 grant.token,
                 mode_of(grant.shared),
-                max(0, now_ms - grant.since_ms),
+                core.outages.age_ms(grant.since_ms, now_ms),
                 grant.note,
+                core.holder(grant.session).revoked_ends_in_ms(grant.token, now_ms),
             )
             for grant in islice(lock.holders.values(), most or limits.SHOWN_MAX)
         ]
@@ -318,7 +319,7 @@ class Locks(Primitive):
                 mode=mode_of(entry.is_shared(lock)),
                 priority=entry.priority,
                 position=position,
-                waited_ms=max(0, now_ms - entry.since_ms),
+                waited_ms=core.outages.age_ms(entry.since_ms, now_ms),
                 expires_in_ms=entry.expires_in_ms(now_ms),
                 note=entry.note,
             )

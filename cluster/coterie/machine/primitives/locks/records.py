@@ -152,8 +152,10 @@ class LockTable:
         self, name: str, grant: LockGrant, session: Session, to_ms: int, why: GrantEnd | None
     ) -> Row:
         """Return a grant as the history stores it."""
-        # The estimate is late by the time without a leader, in which cluster time stands still.
-        from_ms = grant.wall_ms or max(0, self._core.wall_ms - self._core.now_ms + grant.since_ms)
+        core = self._core
+        from_ms = grant.wall_ms or max(
+            0, core.wall_ms - core.outages.age_ms(grant.since_ms, core.now_ms)
+        )
         return (
             grant.token,
             name,

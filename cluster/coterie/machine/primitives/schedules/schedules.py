@@ -184,7 +184,9 @@ class Schedules(WallTimePrimitive):
     def summary(self, name: str, now_ms: int) -> ScheduleSummary:
         """Return a schedule that exists, without its history."""
         return ScheduleSummary(
-            **members_of(self.by_name[name], self.runs.of(name), self._flows, now_ms)
+            **members_of(
+                self.by_name[name], self.runs.of(name), self._flows, self._core.outages, now_ms
+            )
         )
 
     def view(self, name: str, now_ms: int) -> ScheduleView | None:
@@ -193,7 +195,8 @@ class Schedules(WallTimePrimitive):
             return None
         history = self._core.tallies.runs.get(name) or [*filter(None, [schedule.last_run])]
         return ScheduleView(
-            **members_of(schedule, self.runs.of(name), self._flows, now_ms), history=history
+            **members_of(schedule, self.runs.of(name), self._flows, self._core.outages, now_ms),
+            history=history,
         )
 
     # Snapshots.

@@ -11,6 +11,7 @@ from coterie.api import limits
 from coterie.api.failures import MESSAGES, SCHEDULE_MESSAGES, with_message
 from coterie.api.jobs import STATES
 from coterie.api.schedules import OVERLAP_RULES, RunView, ScheduleState
+from coterie.machine.kernel.outages import Outages
 from coterie.machine.primitives.jobs.flows import Flow, Flows
 from coterie.machine.primitives.jobs.tubes import (
     DELAYED,
@@ -32,7 +33,7 @@ _BY_JOB: Final[dict[int, ScheduleState]] = {
 
 
 def members_of(
-    schedule: Schedule, jobs: Sequence[Job], flows: Flows, now_ms: int
+    schedule: Schedule, jobs: Sequence[Job], flows: Flows, outages: Outages, now_ms: int
 ) -> dict[str, Any]:
     """Return the members of a `ScheduleSummary`, given the jobs that are in progress."""
     timing, due_time, error = schedule.timing, schedule.due_time, schedule.last_error
@@ -52,7 +53,7 @@ def members_of(
         "next_due_at_ms": None if due_time is None else due_time.due_at_ms,
         "next_run_at_ms": None if due_time is None else due_time.run_at_ms,
         "buffered_due_at_ms": schedule.buffered_ms,
-        "runs": [_view_of_run(job, flows.started(job.id), now_ms) for job in jobs],
+        "runs": [_view_of_run(job, flows.started(job.id), outages, now_ms) for job in jobs],
         "fired": schedule.fired,
         "skipped": schedule.skipped,
         "missed": schedule.missed,
@@ -78,7 +79,7 @@ def _state(schedule: Schedule, jobs: Sequence[Job]) -> ScheduleState:
     return "over" if schedule.is_over else "scheduled"
 
 
-def _view_of_run(job: Job, flow: Flow | None, now_ms: int) -> RunView:
+def _view_of_run(job: Job, flow: Flow | None, outages: Outages, now_ms: int) -> RunView:
     reservation, past = job.reservation, job.history or JobCounters()
     return RunView(
         job=job.id,
@@ -86,7 +87,9 @@ def _view_of_run(job: Job, flow: Flow | None, now_ms: int) -> RunView:
         due_at_ms=job.due_at_ms,
         attempts=past.attempts,
         failures=past.failures,
-        reserved_for_ms=None if reservation is None else max(0, now_ms - reservation.since_ms),
+        reserved_for_ms=None
+        if reservation is None
+        else outages.age_ms(reservation.since_ms, now_ms),
         cancel_requested=reservation is not None and reservation.cancel_requested,
         parts=None if flow is None else flow.counts,
     )

@@ -155,6 +155,8 @@ class States:
             pool.free.remove(task.number)
         if state == FREE:
             pool.free.add(task.number)
+        if self._core.level >= 2:
+            task.since_ms = self._core.now_ms if state == FREE else 0
         self._core.budget.left -= 3
         pool.counts[task.state] -= 1
         pool.counts[state] += 1

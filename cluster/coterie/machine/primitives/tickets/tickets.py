@@ -137,8 +137,8 @@ class Tickets(Primitive):
         if isinstance(command, IssueTicket):
             session = self._core.holder(command.session)
             issuer, principal = session.id, session.principal
-            if command.refresh:
-                session.renew(core.now_ms)
+            if command.refresh and not session.revoked:
+                core.renew(session)
         resource = self.resources.ensure(name, core.principal)
         ticket = resource.tickets.get(command.ticket)
         taken_from = None
@@ -402,7 +402,7 @@ class Tickets(Primitive):
     def ticket(self, name: str, ticket: str, now_ms: int) -> TicketView | None:
         """Return the state of one ticket; None if it does not exist."""
         found = self._store.ticket_of(name, ticket)
-        return None if isinstance(found, Refusal) else _view(found, now_ms)
+        return None if isinstance(found, Refusal) else _view(self._core, found, now_ms)
 
     def view(self, name: str, now_ms: int) -> ResourceView | None:
         """Return the state of one resource; None if it does not exist.
@@ -415,13 +415,15 @@ class Tickets(Primitive):
         tickets, data_bytes = [], 0
         for ticket in resource.tickets.values():
             data_bytes += size(ticket.data)
-            tickets.append(_view(ticket, now_ms, with_data=data_bytes <= SHOWN_BYTES_MAX))
+            tickets.append(
+                _view(self._core, ticket, now_ms, with_data=data_bytes <= SHOWN_BYTES_MAX)
+            )
         waiters = [
             ClaimWaiter(
                 session=entry.session,
                 ticket=entry.ticket,
                 position=resource.ahead(entry) + 1,
-                waited_ms=max(0, now_ms - entry.since_ms),
+                waited_ms=self._core.outages.age_ms(entry.since_ms, now_ms),
                 expires_in_ms=entry.expires_in_ms(now_ms),
                 labels=dict(entry.labels),
                 count=entry.needed,
@@ -639,24 +641,27 @@ def _compete(resource: Resource, one: ClaimQueueEntry, other: ClaimQueueEntry) -
     return one.ticket in {None, name} and other.ticket in {None, name}
 
 
-def _view(ticket: Ticket, now_ms: int, *, with_data: bool = True) -> TicketView:
+def _view(core: Core, ticket: Ticket, now_ms: int, *, with_data: bool = True) -> TicketView:
     claim = ticket.claim
     return TicketView(
         ticket=ticket.name,
         issuer=ticket.issuer,
         token=ticket.token,
-        issued_for_ms=max(0, now_ms - ticket.since_ms),
+        issued_for_ms=core.outages.age_ms(ticket.since_ms, now_ms),
         data=ticket.data if with_data else None,
         is_text=ticket.is_text,
         data_bytes=None if ticket.data is None else len(ticket.data),
         claimant=None if claim is None else claim.session,
         claim_token=None if claim is None else claim.token,
-        held_for_ms=None if claim is None else max(0, now_ms - claim.since_ms),
+        held_for_ms=None if claim is None else core.outages.age_ms(claim.since_ms, now_ms),
         note=None if claim is None else claim.note,
         labels=dict(ticket.labels),
         drained=ticket.is_drained or ticket.is_leaving,
         orphaned=ticket.is_orphan,
         principal=ticket.principal or UNSET,
+        revoked_ends_in_ms=None
+        if claim is None
+        else core.holder(claim.session).revoked_ends_in_ms(claim.token, now_ms),
     )
 
 
