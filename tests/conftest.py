@@ -38,7 +38,7 @@ LONG = re.compile(
         integration/(?!test_(kills|short_partition)\.py|releases/(?!test_upgrades))(?=.*test_)
         | cli/run/test_(provide|stderr|work)
         | client/workers/test_signals
-        | dashboard/test_(browser|files|overview)
+        | dashboard/test_(browser|files|overview|truth)
         | deploy/test_(cut|dockerfile|kubernetes|release|workflows)
         | django/test_(claims|maintenance_tasks|mysql|new_python|old_workers|tenants|wagtail)
         | docs/test_site

@@ -6,9 +6,10 @@ import asyncio
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from playwright.async_api import Page, expect
+from playwright.async_api import Locator, Page, expect
 
 from tests.gateway.conftest import Api
+from tests.polling import until
 
 PAGES = {
     "overview": "Overview",
@@ -48,6 +49,41 @@ TRACEBACK = """Traceback (most recent call last):
   File "/srv/shop/delivery.py", line 87, in deliver
     await connection.send(message)
 """
+
+
+def url_of(api: Api) -> str:
+    return f"http://{api.host}:{api.port}/"
+
+
+def row(page: Page, name: str) -> Locator:
+    return page.get_by_role("row").filter(has=page.locator("td:first-child", has_text=name))
+
+
+async def act(scope: Locator, label: str, message: str, **fields: str) -> None:
+    """Press a button, fill in fields by their names, confirm, and wait for a message.
+
+    After another error, confirm again when the node is ready: a cluster on a busy machine can be
+    without a leader for a moment.
+    """
+    page, dialog = scope.page, scope.page.get_by_role("dialog")
+
+    async def is_ready() -> bool:
+        return bool(await page.evaluate("fetch('readyz').then(response => response.ok)"))
+
+    await scope.get_by_role("button", name=label, exact=True).click()
+    for name, value in fields.items():
+        await dialog.locator(f"[name={name}]").fill(value)
+    for _ in range(30):
+        await dialog.get_by_role("button", name=label).click()
+        await expect(page.locator("dialog[open] button:disabled")).to_have_count(0)
+        result = (
+            dialog.get_by_role("alert") if await dialog.is_visible() else page.locator("#toast")
+        )
+        text = await result.text_content() or ""
+        if message in text or not await dialog.is_visible():
+            break
+        await until(is_ready)
+    assert message in text
 
 
 async def sign_in(page: Page, token: str) -> None:

@@ -18,7 +18,7 @@ import aiohttp
 import pytest
 import yarl
 from aiohttp import web
-from playwright.async_api import Error, Locator, Page, Route, expect
+from playwright.async_api import Error, Page, Route, expect
 
 from coterie.api.failures import Failure
 from coterie.api.jobs import (
@@ -37,12 +37,21 @@ from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.testing.local_node import LocalNode
 from coterie.testing.processes import ProcessCluster
 from tests.dashboard import tools
-from tests.dashboard.shop import PAGES, TRACEBACK, WEBHOOK_BODY, Shop, sign_in, visit
+from tests.dashboard.shop import (
+    PAGES,
+    TRACEBACK,
+    WEBHOOK_BODY,
+    Shop,
+    act,
+    row,
+    sign_in,
+    url_of,
+    visit,
+)
 from tests.dashboard.traffic import pass_time
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.routes.test_job_parts import reserve as reserve_one
 from tests.gateway.routes.test_job_parts import start as start_flow
-from tests.polling import until
 
 PHONE = {"width": 360, "height": 720}
 
@@ -51,43 +60,8 @@ PHONE = {"width": 360, "height": 720}
 async def shop(make_api: MakeApi, page: Page) -> Shop:
     """Open the dashboard of a node whose clock stands still."""
     shop = await Shop(await make_api(LocalNode(wall_ms=int(time.time() * 1_000)))).fill()
-    await page.goto(f"{_url(shop.api)}#/locks")
+    await page.goto(f"{url_of(shop.api)}#/locks")
     return shop
-
-
-def _url(api: Api) -> str:
-    return f"http://{api.host}:{api.port}/"
-
-
-def _row(page: Page, name: str) -> Locator:
-    return page.get_by_role("row").filter(has=page.locator("td:first-child", has_text=name))
-
-
-async def _act(scope: Locator, label: str, message: str, **fields: str) -> None:
-    """Press a button, fill in fields by their names, confirm, and wait for a message.
-
-    After another error, confirm again when the node is ready: a cluster on a busy machine can be
-    without a leader for a moment.
-    """
-    page, dialog = scope.page, scope.page.get_by_role("dialog")
-
-    async def is_ready() -> bool:
-        return bool(await page.evaluate("fetch('readyz').then(response => response.ok)"))
-
-    await scope.get_by_role("button", name=label, exact=True).click()
-    for name, value in fields.items():
-        await dialog.locator(f"[name={name}]").fill(value)
-    for _ in range(30):
-        await dialog.get_by_role("button", name=label).click()
-        await expect(page.locator("dialog[open] button:disabled")).to_have_count(0)
-        result = (
-            dialog.get_by_role("alert") if await dialog.is_visible() else page.locator("#toast")
-        )
-        text = await result.text_content() or ""
-        if message in text or not await dialog.is_visible():
-            break
-        await until(is_ready)
-    assert message in text
 
 
 async def _check_accessibility(page: Page) -> None:
@@ -177,7 +151,7 @@ async def test_free_a_lock_with_the_keyboard_and_find_it_in_the_history(
     holders = page.locator("td[data-label=Holder]")
     await expect(holders).to_have_text(["report-2"])
     await visit(page, "lock?name=nightly-report", "nightly-report")
-    await expect(_row(page, "report-3")).to_contain_text('"report-2" must release it')
+    await expect(row(page, "report-3")).to_contain_text('"report-2" must release it')
 
     await visit(page, "history?name=nightly-report", "Lock history")
     await expect(holders).to_have_count(3)
@@ -190,7 +164,7 @@ async def test_free_a_lock_with_the_keyboard_and_find_it_in_the_history(
 async def test_revoke_shows_what_it_waits_for(shop: Shop, page: Page) -> None:
     api, main, dialog = shop.api, page.get_by_role("main"), page.get_by_role("dialog")
     waiting = "Revoked. Waiting for the client to stop, at most 15m."
-    for address, heading, row in (
+    for address, heading, name in (
         ("semaphores", "Semaphores", "database"),
         ("resources", "Tickets", ""),
         ("pool?name=imports", "imports", ""),
@@ -198,13 +172,13 @@ async def test_revoke_shows_what_it_waits_for(shop: Shop, page: Page) -> None:
     ):
         await visit(page, address, heading)
         await expect(main).not_to_contain_text("Revoked")
-        await _row(page, row).get_by_role("button", name="Revoke").first.click()
+        await row(page, name).get_by_role("button", name="Revoke").first.click()
         await dialog.get_by_label("Reason").fill(f"new {heading}")
         await dialog.get_by_role("button", name="Revoke").click()
         await expect(main.get_by_text(waiting)).to_have_count(1)
 
     holder = shop.sessions["report-1"]
-    await expect(_row(page, "nightly-report").locator("[data-label=Holder]")).to_contain_text(
+    await expect(row(page, "nightly-report").locator("[data-label=Holder]")).to_contain_text(
         "report-1"
     )
     await visit(page, f"session?id={holder}", "report-1")
@@ -213,11 +187,11 @@ async def test_revoke_shows_what_it_waits_for(shop: Shop, page: Page) -> None:
     await main.get_by_role("button", name="Revoke session").click()
     await expect(dialog).to_contain_text("semaphore database 3 units")
     await page.keyboard.press("Escape")
-    await _act(main, "Revoke session", f"{waiting} If it is dead, revoke again with Force.")
+    await act(main, "Revoke session", f"{waiting} If it is dead, revoke again with Force.")
     await expect(main.get_by_role("row", name=f"session {holder}")).to_be_visible()
     await api.close_session(holder)
     await visit(page, "locks", "Locks")
-    await expect(_row(page, "nightly-report")).not_to_contain_text("Revoked")
+    await expect(row(page, "nightly-report")).not_to_contain_text("Revoked")
 
 
 async def test_groups_and_results(shop: Shop, page: Page) -> None:
@@ -241,20 +215,22 @@ async def test_retry_cancel_and_fail_a_job(shop: Shop, page: Page) -> None:
     for link in ("Jobs", "mail", "#1"):
         await page.get_by_role("link", name=link, exact=True).first.click()
     await expect(page.locator("pre").first).to_contain_text("550 mailbox unavailable")
-    await _act(main, "Retry", "Job #1 was retried")
+    await act(main, "Retry", "Job #1 was retried")
     assert (await api.get("/v1/jobs/1")).body["state"] == "ready"
-    await _act(main, "Cancel job", "was cancelled")
+    await act(main, "Cancel job", "was cancelled")
     assert (await api.get("/v1/jobs/1")).status == 404
-    await _act(main, "Retry all", "Retried 1 job")
+    await expect(main).to_contain_text("This job was cancelled.")
+    await main.get_by_role("link", name="mail").click()
+    await act(main, "Retry all", "Retried 1 job")
     assert (await api.get("/v1/tubes/mail")).body["delayed"] == 1
 
     # A worker is faster than the user.
     await visit(page, "job?id=3", "Job #3")
     await page.get_by_role("button", name="Live").click()
     await api.post("/v1/jobs/3/reserve", {})
-    await _act(main, "Cancel job", "The worker of job #3 was asked to stop")
+    await act(main, "Cancel job", "The worker of job #3 was asked to stop")
     await page.reload()
-    await _act(main, "Fail job", "Job #3 was cancelled")
+    await act(main, "Fail job", "Job #3 was cancelled")
 
     await visit(page, "job?id=5", "Job #5")
     await expect(page.locator("pre").last).to_contain_text(str(WEBHOOK_BODY["order"]))
@@ -268,7 +244,7 @@ async def test_cancel_a_running_job(shop: Shop, page: Page) -> None:
     await main.get_by_role("button", name="Cancel job").click()
     await expect(dialog).to_contain_text("done if the function still succeeds")
     await page.keyboard.press("Escape")
-    await _act(main, "Cancel job", "was asked to stop")
+    await act(main, "Cancel job", "was asked to stop")
     await expect(main.locator(".badge")).to_have_text(["reserved", "cancel requested"])
     await expect(main.get_by_role("button")).to_have_text(["Fail job"])
     await _check_accessibility(page)
@@ -288,10 +264,10 @@ async def test_a_job_with_parts(api: Api, page: Page) -> None:
         api.node.carry_out(DeleteJob(*reserve_one(api.node, "pics")))
     part, token = reserve_one(api.node, "pics")
     api.node.carry_out(FailJob(part, token))
-    await page.goto(_url(api))
+    await page.goto(url_of(api))
     await visit(page, "tube?name=albums", "albums")
-    await expect(_row(page, f"#{job}")).to_contain_text("waiting for parts, 412 of 5,000, 1 failed")
-    await expect(_row(page, f"#{job}").locator(".meter")).to_be_visible()
+    await expect(row(page, f"#{job}")).to_contain_text("waiting for parts, 412 of 5,000, 1 failed")
+    await expect(row(page, f"#{job}").locator(".meter")).to_be_visible()
     await main.get_by_role("link", name=f"#{job}").click()
     await expect(main.locator(".notice")).to_contain_text(
         f'Part {part} ("resize") in tube "pics" was given up'
@@ -301,11 +277,11 @@ async def test_a_job_with_parts(api: Api, page: Page) -> None:
     await expect(main).to_contain_text(f"part of #{job}")
     await main.get_by_role("link", name=f"#{job}").click()
     await expect(main.get_by_role("link", name=f"Show #{part}")).to_be_visible()
-    await _act(main, "Cancel job", "and its parts are being cancelled")
+    await act(main, "Cancel job", "and its parts are being cancelled")
 
 
 async def test_empty_lists_name_the_command_that_fills_them(api: Api, page: Page) -> None:
-    await page.goto(_url(api))
+    await page.goto(url_of(api))
     for menu, command in (("Schedules", "coterie schedules set "), ("Tasks", "coterie tasks put ")):
         await page.get_by_role("link", name=menu, exact=True).click()
         await expect(page.locator(".empty code")).to_contain_text(command)
@@ -313,11 +289,11 @@ async def test_empty_lists_name_the_command_that_fills_them(api: Api, page: Page
 
 async def test_list_pause_and_run_schedules(shop: Shop, page: Page) -> None:
     await visit(page, "schedules", "Schedules")
-    export, sales = _row(page, "export").get_by_role("cell"), _row(page, "weekly-sales")
+    export, sales = row(page, "export").get_by_role("cell"), row(page, "weekly-sales")
     await expect(export).to_contain_text(
         ["* * * UTC", "failed", "reports", "in ", "OSError: no space left on device", "1"]
     )
-    await expect(_row(page, "clean-up").get_by_role("cell")).to_contain_text(
+    await expect(row(page, "clean-up").get_by_role("cell")).to_contain_text(
         ["every 6h", "running", "reports", "in ", "finished", "0"]
     )
     for label, message, states in (
@@ -327,13 +303,13 @@ async def test_list_pause_and_run_schedules(shop: Shop, page: Page) -> None:
         ("Run now", "Skipped: the last run", ["ready"]),
         ("Pause", "was paused", ["ready", "paused"]),
     ):
-        await _act(sales, label, message)
+        await act(sales, label, message)
         await expect(sales.locator("[data-label=State] .badge")).to_have_text(states)
 
     await shop.api.call(
         "PUT", "/v1/schedules/export", {"job": {"tube": "mail", "key": "welcome-kim"}}
     )
-    await _act(_row(page, "export"), "Run now", "was refused (duplicate_key)")
+    await act(row(page, "export"), "Run now", "was refused (duplicate_key)")
     await page.get_by_label("Name starts with").fill("ex")
     await expect(page.locator("td:first-child a")).to_have_text(["export"])
 
@@ -352,15 +328,15 @@ async def test_a_schedule_with_its_job_and_history(shop: Shop, page: Page) -> No
     await expect(page.locator("td[data-label=Outcome]")).to_have_text(
         ["finished", "failed", "finished"]
     )
-    await _act(main, "Run now", "runs after its current run")
+    await act(main, "Run now", "runs after its current run")
     await expect(main).to_contain_text("It starts when the current run ends.")
 
-    await _row(page, f"#{job}").get_by_role("link").click()
+    await row(page, f"#{job}").get_by_role("link").click()
     await expect(page.locator("h1")).to_have_text(f"Job #{job}")
-    await _act(main, "Fail job", "has failed")
+    await act(main, "Fail job", "has failed")
     await main.get_by_role("link", name="clean-up").click()
     await expect(page.locator("td[data-label=Outcome]").first).to_have_text("given up")
-    await _act(main, "Delete", "was deleted")
+    await act(main, "Delete", "was deleted")
     await expect(page.locator("td:first-child a")).to_have_text(["export", "weekly-sales"])
 
 
@@ -369,10 +345,10 @@ async def test_list_and_retry_tasks(shop: Shop, page: Page) -> None:
     await page.get_by_role("link", name="Tasks", exact=True).click()
     await expect(main.get_by_role("cell")).to_have_text(["imports", "3", "0", "0", "1", "1"])
     await main.get_by_role("link", name="imports").click()
-    await expect(_row(page, "orders-0").get_by_role("cell")).to_contain_text(
+    await expect(row(page, "orders-0").get_by_role("cell")).to_contain_text(
         ["permanent", "running"]
     )
-    await expect(_row(page, "prices")).not_to_contain_text("permanent")
+    await expect(row(page, "prices")).not_to_contain_text("permanent")
     await expect(main.get_by_role("button", name="Retry")).to_have_count(1)
     await main.get_by_role("link", name="prices").click()
     await expect(page.locator("pre")).to_have_text("OSError: no space left on device")
@@ -392,12 +368,12 @@ async def test_pause_and_purge_a_tube(shop: Shop, page: Page) -> None:
         return (await api.get("/v1/tubes/mail")).body
 
     await visit(page, "tube?name=mail&state=failed", "mail")
-    await _act(main, "Pause", "is paused for 15m", **{"for": "15m"})
+    await act(main, "Pause", "is paused for 15m", **{"for": "15m"})
     assert (await tube())["resumes_in_ms"] == 900_000
-    await _act(main, "Resume", "was resumed")
+    await act(main, "Resume", "was resumed")
     assert not (await tube())["paused"]
 
-    await _act(main, "Purge", "Purged 2 jobs.")
+    await act(main, "Purge", "Purged 2 jobs.")
     assert [(await tube())[state] for state in ("failed", "ready", "delayed")] == [0, 2, 1]
 
     # This takes several requests. The response to the second one is lost.
@@ -437,7 +413,7 @@ async def test_actions_affect_only_the_selected_jobs(api: Api, page: Page) -> No
 
     for _ in range(5):
         await put("2h")
-    await page.goto(f"{_url(api)}#/tube?name=mail&state=delayed")
+    await page.goto(f"{url_of(api)}#/tube?name=mail&state=delayed")
     await main.get_by_role("button", name="Select all").click()
     await page.get_by_label("Select job #5").uncheck()
     # A new job takes the first row, and a selected one leaves.
@@ -463,7 +439,7 @@ async def test_actions_affect_only_the_selected_jobs(api: Api, page: Page) -> No
     await main.get_by_role("button", name="Select all").click()
     await api.delete("/v1/jobs/5")
     await put("1h")
-    await _act(main, "Retry selected", "Retried 1 of 2 jobs: job 5 is already")
+    await act(main, "Retry selected", "Retried 1 of 2 jobs: job 5 is already")
     assert (await ids("ready"), await ids("delayed")) == ([1, 6], [7])
 
     await page.keyboard.press("Escape")
@@ -471,7 +447,7 @@ async def test_actions_affect_only_the_selected_jobs(api: Api, page: Page) -> No
     await main.get_by_role("link", name="reserved").click()
     await expect(boxes).to_have_count(1)  # The cancel of job 3 is already requested.
     await page.get_by_label("Select job #6").check()
-    await _act(main, "Cancel selected", "asked 1 running job to stop.")
+    await act(main, "Cancel selected", "asked 1 running job to stop.")
 
 
 def _put_order(
@@ -495,7 +471,7 @@ async def test_find_an_order_and_retry_only_its_kind(api: Api, page: Page) -> No
     _put_order(api, 2, "shop.charge", "TimeoutError", is_final=False)
     kind = [_put_order(api, 3, "shop.charge", "KeyError")]
     kind.append(_put_order(api, 4711, "shop.charge", "KeyError", is_final=False))
-    await page.goto(_url(api))
+    await page.goto(url_of(api))
     await main.get_by_role("listitem").filter(has_text="Failing tube").get_by_role("link").click()
     await expect(page.locator("td[data-label=Example]")).to_have_count(3)
 
@@ -515,7 +491,7 @@ async def test_find_an_order_and_retry_only_its_kind(api: Api, page: Page) -> No
 
     await main.get_by_role("link", name=f"#{kind[1]}").click()
     await expect(page.locator("pre").nth(1)).to_have_text(TRACEBACK * 20)
-    await _act(main, "Retry all of this kind", "Retried 2 jobs.")
+    await act(main, "Retry all of this kind", "Retried 2 jobs.")
     ready = (await api.get("/v1/tubes/shop/jobs?state=ready")).body["jobs"]
     assert [job["job"] for job in ready] == kind
 
@@ -524,7 +500,7 @@ async def test_purge_and_retry_change_only_the_listed_jobs(api: Api, page: Page)
     main, dialog = page.get_by_role("main"), page.get_by_role("dialog")
     for order in range(120):
         _put_order(api, order, None if order < 20 else "shop.ship", "KeyError")
-    await page.goto(f"{_url(api)}#/tube?name=shop")
+    await page.goto(f"{url_of(api)}#/tube?name=shop")
     await main.get_by_role("link", name="KeyError").last.click()
     await page.reload()
     await main.get_by_role("button", name="Purge").click()
@@ -537,11 +513,11 @@ async def test_purge_and_retry_change_only_the_listed_jobs(api: Api, page: Page)
     await expect(page.locator("td:first-child")).to_have_text([f"#{late}"])
 
     await main.get_by_role("link", name="Clear filters").click()
-    await _act(main, "Retry 100 jobs", "Retried 100 jobs.")
+    await act(main, "Retry 100 jobs", "Retried 100 jobs.")
     tube = (await api.get("/v1/tubes/shop")).body
     assert (tube["ready"], tube["failed"]) == (101, 1)
     await page.get_by_label("Search").fill("KWARGS")
-    await expect(_row(page, "#21")).to_contain_text("found in")
+    await expect(row(page, "#21")).to_contain_text("found in")
 
     await main.get_by_role("button", name="Purge").click()
     await expect(dialog).to_be_visible()
@@ -554,11 +530,11 @@ async def test_bytes_that_are_utf_8_are_shown_as_text(api: Api, page: Page) -> N
     for body in ('{"job":"Grüße"}\x1b\u202e'.encode(), b"\xff"):
         api.node.carry_out(PutJob("php", body))
     text = r'{"job":"Grüße"}\u001b\u202e'
-    await page.goto(f"{_url(api)}#/tube?name=php")
-    await expect(_row(page, "#2")).to_contain_text('{"base64":"/w=="}')
+    await page.goto(f"{url_of(api)}#/tube?name=php")
+    await expect(row(page, "#2")).to_contain_text('{"base64":"/w=="}')
     await page.get_by_label("Search").fill("grüße")
     await expect(page.locator("td:first-child")).to_have_text(["#1"])
-    await expect(_row(page, "#1")).to_contain_text(text)
+    await expect(row(page, "#1")).to_contain_text(text)
     await main.get_by_role("link", name="#1").click()
     await expect(main.locator("pre")).to_have_text(text)
 
@@ -574,8 +550,8 @@ async def test_ids_suspects_and_blocked_jobs_on_a_phone(api: Api, page: Page) ->
             await api.advance(121_000)
     api.node.carry_out(ReserveJob(2))
     await page.set_viewport_size(PHONE)
-    await page.goto(f"{_url(api)}#/tube?name=shop")
-    await expect(_row(page, "#3")).to_contain_text("blocked by #2")
+    await page.goto(f"{url_of(api)}#/tube?name=shop")
+    await expect(row(page, "#3")).to_contain_text("blocked by #2")
     jobs, charts = [await page.locator(part).bounding_box() for part in ("table", ".trends")]
     assert jobs["y"] < charts["y"]
 
@@ -586,7 +562,7 @@ async def test_ids_suspects_and_blocked_jobs_on_a_phone(api: Api, page: Page) ->
     await visit(page, f"job?id={django_id}", "Job #2")
     await expect(main).to_contain_text("This job is a suspect")
     await visit(page, "tube?name=shop", "shop")
-    await _act(main, "Retry suspects", "Retried 1 job")
+    await act(main, "Retry suspects", "Retried 1 job")
 
 
 async def test_a_retry_names_the_job_that_has_the_key(api: Api, page: Page) -> None:
@@ -594,9 +570,9 @@ async def test_a_retry_names_the_job_that_has_the_key(api: Api, page: Page) -> N
     await api.post("/v1/jobs/1/fail", {"force": True})
     await api.post("/v1/tubes/shop/jobs", {"body": "new", "key": "order-4711"})
     main = page.get_by_role("main")
-    await page.goto(f"{_url(api)}#/tube?name=shop&state=failed")
+    await page.goto(f"{url_of(api)}#/tube?name=shop&state=failed")
     await expect(main).to_contain_text("blocked by #2, which has its key")
-    await _act(main, "Retry all", "job #1 stays failed, because job #2 has its key")
+    await act(main, "Retry all", "job #1 stays failed, because job #2 has its key")
 
 
 async def test_the_overview_warns_of_a_token_that_expires(
@@ -605,7 +581,7 @@ async def test_the_overview_warns_of_a_token_that_expires(
     body = {"digest": "0" * 64, "principal": "cron", "roles": [], "ttl": "90d"}
     expires_ms = (await api.call("PUT", "/v1/tokens/a7", body)).body["expires_ms"]
     monkeypatch.setattr(api.node, "wall_ms", lambda: expires_ms - 3 * 86_400_000)
-    await page.goto(f"{_url(api)}#/overview")
+    await page.goto(f"{url_of(api)}#/overview")
     await expect(page.get_by_label("Needs attention")).to_contain_text(
         'token a7 of "cron" expires in 3d'
     )
@@ -614,7 +590,7 @@ async def test_the_overview_warns_of_a_token_that_expires(
 async def test_a_result_id_names_a_job_by_its_key(api: Api, page: Page) -> None:
     for digit in "abc":
         api.node.carry_out(PutJob("shop/mail", b"", key=digit * 32))
-    await page.goto(f"{_url(api)}#/tube?name=shop/mail")
+    await page.goto(f"{url_of(api)}#/tube?name=shop/mail")
     for label, digit, job in (("Job id", "a", "#1"), ("Search arguments", "b", "#2")):
         await page.get_by_label(label).fill(f"shop~mail:{digit * 32}")
         await expect(page.locator("td:first-child a")).to_have_text([job])
@@ -640,24 +616,24 @@ async def test_settings_that_others_have_changed_are_kept(shop: Shop, page: Page
     await api.call(
         "PUT", path, {"window_size": 60, "window_interval": "1500ms", "active_windows": 3}
     )
-    await _act(main, "Pause", "was paused")
+    await act(main, "Pause", "was paused")
     assert await room() == [60, 1_500, 3, True]
     await api.call("PUT", path, {"window_size": 60, "window_interval": "20s", "active_windows": 4})
-    await _act(main, "Change rate", "admits 70 in 20s", limit="70")
+    await act(main, "Change rate", "admits 70 in 20s", limit="70")
     assert await room() == [4, 1_143, 4, True]
-    await _act(main, "Change rate", "admits 70 in 1m", per="1m")
-    await _act(main, "Resume", "was resumed")
+    await act(main, "Change rate", "admits 70 in 1m", per="1m")
+    await act(main, "Resume", "was resumed")
     assert await room() == [2, 1_715, 4, False]
 
     await api.call("PUT", "/v1/semaphores/printers", {"limit": 1})
     await visit(page, "semaphores", "Semaphores")
-    await _act(_row(page, "database"), "Change limit", "is 2", limit="2")
-    await expect(_row(page, "database")).to_contain_text("3 of 2")
+    await act(row(page, "database"), "Change limit", "is 2", limit="2")
+    await expect(row(page, "database")).to_contain_text("3 of 2")
     await api.delete("/v1/semaphores/printers")
-    await _act(_row(page, "printers"), "Change limit", "no semaphore", limit="2")
+    await act(row(page, "printers"), "Change limit", "no semaphore", limit="2")
     # An empty field must not count as 0, which closes a semaphore.
     await page.keyboard.press("Escape")
-    await _row(page, "database").get_by_role("button", name="Change limit").click()
+    await row(page, "database").get_by_role("button", name="Change limit").click()
     await page.get_by_role("dialog").get_by_role("button", name="Change limit").click()
     await expect(page.get_by_label("New limit")).to_be_focused()
 
@@ -668,15 +644,15 @@ async def test_list_and_drain_tickets(shop: Shop, page: Page) -> None:
     await expect(page.locator("td[data-label=Provider]")).to_have_text(
         ["worker-1", "worker-1", "permanent"]
     )
-    await expect(_row(page, "gpu-2")).to_contain_text("model=t4")
+    await expect(row(page, "gpu-2")).to_contain_text("model=t4")
     for ticket, label, state in (
         ("gpu-0", "Drain", "draining"),
         ("gpu-0", "Resume", "claimed"),
         ("gpu-2", "Drain", "drained"),
         ("gpu-2", "Resume", "free"),
     ):
-        await _act(_row(page, ticket), label, ticket)
-        await expect(_row(page, ticket).locator(".badge")).to_have_text(state)
+        await act(row(page, ticket), label, ticket)
+        await expect(row(page, ticket).locator(".badge")).to_have_text(state)
     for number in range(3, 52):
         await shop.api.post("/v1/resources/gpus/tickets", {"ticket": f"gpu-{number}"})
     await page.get_by_role("link", name="Next page").click()
@@ -688,7 +664,7 @@ async def _proxy(api: Api, serve: Any) -> AsyncIterator[str]:
     """Serve a node below a path, and return that URL."""
 
     async def forward(request: web.Request) -> web.StreamResponse:
-        url = yarl.URL(_url(api) + request.raw_path.removeprefix("/ops/coterie/"), encoded=True)
+        url = yarl.URL(url_of(api) + request.raw_path.removeprefix("/ops/coterie/"), encoded=True)
         options = {"headers": request.headers, "data": await request.read()}
         async with client.request(request.method, url, **options) as upstream:
             response = web.StreamResponse(status=upstream.status, headers=upstream.headers)
@@ -722,7 +698,7 @@ async def test_hostile_names_on_a_phone_through_a_proxy(
             await expect(page.locator("tbody").first).to_contain_text(cell)
             assert await page.locator("main img").count() == 0
             assert await page.evaluate("document.documentElement.scrollWidth") == PHONE["width"]
-        await _act(page.get_by_role("main"), "Revoke", "Revoked")
+        await act(page.get_by_role("main"), "Revoke", "Revoked")
         [session] = (await api.get("/v1/sessions")).body["sessions"]
         assert [grant["name"] for grant in session["revoked"]] == [evil]
         await page.goto(f"{url}#/tube?name=..")
@@ -776,25 +752,25 @@ async def test_buttons_need_the_same_rights_as_their_requests(
     token = {"digest": hashlib.sha256(b"s").hexdigest(), "principal": "ada", "roles": ["ada"]}
     await api.call("PUT", "/v1/roles/ada", {"rights": ["read *"]})
     await api.call("PUT", "/v1/tokens/ada", token)
-    await page.goto(_url(api))
+    await page.goto(url_of(api))
     await sign_in(page, "ct_ada_s")
-    fields = {"Change limit": {"limit": "9"}}
+    fields = {"Change limit": {"limit": "9"}, "Change rate": {"limit": "9"}}
     for address, heading, label, right, message in (
         ("tube?name=mail", "mail", "Retry all", "use jobs/mail", "Retried"),
         ("tube?name=mail&state=ready", "mail", "Pause", "admin jobs/mail", "paused"),
-        ("rooms", "Waiting rooms", "Change rate", "admin rooms/winter-sale", "admits"),
+        ("rooms", "Waiting rooms", "Change rate", "admin rooms/winter-sale", "admits 9"),
         ("semaphores", "Semaphores", "Change limit", "admin semaphores/database", "is 9"),
         ("resource?name=gpus", "gpus", "Drain", "admin tickets/gpus", "drained"),
         ("tube?name=thumbnails", "thumbnails", "Purge", "admin jobs/thumbnails", "Purged"),
         ("pool?name=imports", "imports", "Retry", "use tasks/imports", "was retried"),
     ):
         await visit(page, address, heading)
-        scope = _row(page, "gpu-0") if label == "Drain" else main
+        scope = row(page, "gpu-0") if label == "Drain" else main
         button = scope.get_by_role("button", name=label)
         await expect(button).to_have_attribute("title", f"Needs the right “{right}”")
         await api.call("PUT", "/v1/roles/ada", {"rights": ["read *", right]})
         await expect(button).not_to_have_class("locked")
-        await _act(scope, label, message, **fields.get(label, {}))
+        await act(scope, label, message, **fields.get(label, {}))
 
     use, admin, tube = "use schedules/export", "admin schedules/export", "use jobs/reports"
     await visit(page, "schedule?name=export", "export")
@@ -811,7 +787,7 @@ async def test_buttons_need_the_same_rights_as_their_requests(
             await expect(button).to_have_attribute("title", f"Needs the right “{right}”")
         await api.call("PUT", "/v1/roles/ada", {"rights": ["read *", *rights]})
         await expect(button).not_to_have_class("locked")
-        await _act(main, label, message)
+        await act(main, label, message)
 
 
 async def test_requests_are_limited_with_many_locks_and_events(api: Api, page: Page) -> None:
@@ -825,7 +801,7 @@ async def test_requests_are_limited_with_many_locks_and_events(api: Api, page: P
     await page.add_init_script("""window.sent = []; const send = fetch;
         window.fetch = (url, init) => (sent.push(url.split("?")[0]), send(url, init))""")
     names = page.locator("td:first-child")
-    await page.goto(f"{_url(api)}#/locks?search=99999")
+    await page.goto(f"{url_of(api)}#/locks?search=99999")
     await expect(names).to_have_text(["order/99999"])
     await visit(page, "locks", "Locks")
     await page.get_by_role("link", name="Next page").click()
@@ -888,13 +864,13 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
         await page.get_by_role("button", name="Sign out").click()
 
         await sign_in(page, admin)
-        await _act(main, "Revoke session", "Revoked")
+        await act(main, "Revoke session", "Revoked")
         await visit(page, "tokens", "Tokens")
-        await _act(_row(page, _id_of(team)), "Delete", "was deleted")
+        await act(row(page, _id_of(team)), "Delete", "was deleted")
         await visit(page, "cluster", "Cluster")
         await expect(page.locator("td[data-label=Disk]")).to_contain_text(["free"] * 3)
         async with page.expect_download() as download:
-            await _act(main, "Download backup", "coterie backup verify")
+            await act(main, "Download backup", "coterie backup verify")
         verify = ("backup", "verify", await (await download.value).path())
         subprocess.run([sys.executable, "-m", "coterie", *verify], check=True)
         calls = {
@@ -912,10 +888,10 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
         cluster.kill("n2")
         await expect(banner).to_contain_text("Not serving")
         await visit(page, "history", "Lock history")
-        await expect(_row(page, "ours")).to_contain_text("stuck")
+        await expect(row(page, "ours")).to_contain_text("stuck")
         cluster.kill("n1")
         await expect(page.get_by_role("alert")).to_contain_text("does not respond")
-        await expect(_row(page, "ours")).to_be_visible()
+        await expect(row(page, "ours")).to_be_visible()
         await asyncio.to_thread(cluster.restart, "n1", "n2")
         await expect(banner).to_contain_text("Serving, degraded")
 

@@ -51,7 +51,6 @@ export const field = (label, name, attributes) =>
 /** @param {{id: string, action: Action, missing?: string}} props `id` is for the Idempotency-Key. */
 function Confirmation({ id, action, missing }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
-  const form = useRef(/** @type {HTMLFormElement | null} */ (null));
   // With other values, it is another request, which needs another key.
   const edits = useRef(0);
   // Each request of an action has its own key, which is the same in the next attempt.
@@ -82,13 +81,14 @@ function Confirmation({ id, action, missing }) {
     return response.status === 204 ? null : response.json();
   }
 
-  async function confirm() {
-    if (!form.current?.reportValidity()) return;
+  /** @param {SubmitEvent & {target: HTMLFormElement}} event */
+  async function confirm(event) {
+    event.preventDefault();
     step.current = 0;
     setBusy(true);
     toast.replaceChildren();
     try {
-      const message = await action.run(send, new FormData(form.current));
+      const message = await action.run(send, new FormData(event.target));
       close();
       announce(message);
     } catch (error) {
@@ -106,14 +106,15 @@ function Confirmation({ id, action, missing }) {
     <dialog ref=${dialog} aria-labelledby="question" aria-describedby="effect" onClose=${() => reads.abort()}>
       <h2 id="question">${action.question}</h2>
       <div id="effect">${effect ?? (!error && hint("Loading…"))}</div>
-      <form ref=${form} onInput=${() => edits.current++}
-        onSubmit=${(/** @type {Event} */ event) => event.preventDefault()}>${!missing && action.fields}</form>
-      ${error && notice("bad", error)}
-      <div class="tools">
-        <button autofocus onClick=${close}>Back</button>
-        <button class="primary ${action.isDangerous ? "danger" : ""}" onClick=${confirm}
-          disabled=${Boolean(missing) || !effect || isBusy}>${action.label}</button>
-      </div>
+      <form onInput=${() => edits.current++} onSubmit=${confirm}>
+        ${!missing && action.fields}
+        ${error && notice("bad", error)}
+        <div class="tools">
+          <button type="button" autofocus onClick=${close}>Back</button>
+          <button class="primary ${action.isDangerous ? "danger" : ""}"
+            disabled=${Boolean(missing) || !effect || isBusy}>${action.label}</button>
+        </div>
+      </form>
     </dialog>`;
 }
 

@@ -23,6 +23,19 @@ export class Problem extends Error {
   }
 }
 
+/** The errors whose remedy, such as "open a new one", is for the program that holds or uses the object. */
+const FOR_PROGRAMS = /_not_found$|^(session_expired|not_reserved|job_reserved)$/;
+
+/**
+ * Return the message of a problem document, without any advice for programs.
+ * @param {{detail: string, code?: string}} problem
+ */
+export function forPeople({ detail, code = "" }) {
+  if (code === "stale_token") return "this grant has ended, and another one has begun; nothing was revoked";
+  // A name can contain a semicolon too, and stands between quotes.
+  return FOR_PROGRAMS.test(code) ? detail.replace(/; [^"]*$/, "") : detail;
+}
+
 /** The access token. The browser keeps it until the tab is closed. */
 export const token = {
   get: () => sessionStorage.getItem(TOKEN_KEY),
@@ -66,7 +79,7 @@ export async function request(path, init = {}) {
   if (response.ok) return response;
   // The error page of a proxy is not a problem document.
   const { detail, definite, ...members } = await response.json().catch(() => ({}));
-  if (detail) throw new Problem(response.status, detail, definite, members);
+  if (detail) throw new Problem(response.status, forPeople({ detail, ...members }), definite, members);
   throw new Problem(0, `a proxy responded with HTTP status ${response.status} instead of this node`, false);
 }
 
@@ -97,6 +110,11 @@ export class Reader {
     this.signal = signal;
   }
 
+  /** Return the signal for one request. */
+  timeLimit() {
+    return AbortSignal.any([this.signal, AbortSignal.timeout(READ_TIMEOUT_MS)]);
+  }
+
   /**
    * @template {keyof Api.Reads} P
    * @param {P} template
@@ -104,7 +122,7 @@ export class Reader {
    * @returns {Promise<Api.Reads[P]>}
    */
   async get(template, params = {}) {
-    const signal = AbortSignal.any([this.signal, AbortSignal.timeout(READ_TIMEOUT_MS)]);
+    const signal = this.timeLimit();
     const response = await request(pathOf(template, { ...params, consistency: "stale" }), { signal });
     this.index = Math.min(this.index, Number(response.headers.get("Coterie-Index")));
     // These have fractions of their own, and no payloads.
@@ -128,7 +146,7 @@ export class Reader {
       const page = await this.get(template, { ...params, after, limit: PAGE_SIZE - rows.length });
       rows.push(...rowsOf(page));
       after = /** @type {{next?: string}} */ (page).next;
-      if (!after || rows.length >= (params.search ? PAGE_SIZE : 1)) break;
+      if (!after || rows.length >= (params.search || params.state ? PAGE_SIZE : 1)) break;
     }
     return { rows, next: after };
   }

@@ -3,7 +3,7 @@
 import { h } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
-import { NONE } from "./format.js";
+import { NONE, time } from "./format.js";
 import { html } from "./ui.js";
 
 /**
@@ -11,6 +11,7 @@ import { html } from "./ui.js";
  * @property {string} label
  * @property {import("./ui.js").Tone} tone
  * @property {(number | null)[]} values Null is a gap.
+ * @property {number} [current] The present value. Without one, the last of the values is shown.
  *
  * @typedef {object} Props
  * @property {string} title
@@ -19,7 +20,7 @@ import { html } from "./ui.js";
  * @property {Line[]} lines
  * @property {Unit} unit
  *
- * @typedef {{format: (value: number) => string, ticks?: number[], isStepped?: boolean}} Unit
+ * @typedef {{format: (value: number) => string, ticks?: number[], isStepped?: boolean, current?: (value: number) => string}} Unit
  */
 
 const HEIGHT = 140;
@@ -61,13 +62,14 @@ function Chart(props) {
   useLayoutEffect(() => plot.current?.setData([times, ...lines.map((line) => line.values)]), [lines]);
 
   const at = pointed !== null && pointed < times.length ? pointed : times.length - 1;
-  const legend = lines.map(({ label, tone, values }) => {
-    const value = values[at];
-    return html`<li class=${tone}>${label} <b>${value == null ? NONE : unit.format(value)}</b></li>`;
+  const legend = lines.map(({ label, tone, values, current }) => {
+    const mean = values[at] == null ? NONE : unit.format(values[at]);
+    const text = pointed === null && current != null ? (unit.current ?? unit.format)(current) : mean;
+    return html`<li class=${tone}>${label} <b>${text}</b></li>`;
   });
   return html`
     <figure class="card chart" ref=${figure}>
-      <figcaption>${title}<small>${pointed === null ? "" : CLOCK.format(times[at])}</small></figcaption>
+      <figcaption>${title}<small>${pointed === null ? "" : `mean at ${time(times[at])}`}</small></figcaption>
       <ul>${legend}</ul>
       <div role="img" aria-label=${lines.map((line) => describe(line, props)).join(" ")} />
     </figure>`;
@@ -82,7 +84,7 @@ function describe({ label, values }, { times, unit }) {
   const known = values.filter((value) => value !== null);
   const [least, most] = [Math.min(...known), Math.max(...known)];
   if (least === most) return `${label}: always ${unit.format(most)}.`;
-  const when = CLOCK.format(times[values.indexOf(most)]);
+  const when = time(times[values.indexOf(most)]);
   return `${label}: from ${unit.format(least)} to ${unit.format(most)}, highest at ${when}.`;
 }
 

@@ -2,8 +2,11 @@
 
 export const NONE = "–";
 
-const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "medium" });
-const DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const TIME = new Intl.DateTimeFormat(undefined, { timeStyle: "long" });
+const DATE = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
+export const ZONE = TIME.resolvedOptions().timeZone;
+const UNITS = Object.entries({ d: 86_400_000, h: 3_600_000, m: 60_000, s: 1_000, ms: 1 });
+const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
 const UTF_8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 /** Characters that are invisible or reorder the text, except tabs and line breaks. */
 const CONTROLS = /(?![\t\n]|\r\n)[\p{Control}\p{Bidi_Control}]/gu;
@@ -19,23 +22,30 @@ export const number = (value) => value.toLocaleString("en");
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
 
 /**
- * Return a length of time in its two largest units: `3h 12m`.
+ * Return a measured length of time in its two largest units: `3h 12m`.
  * @param {number | null | undefined} ms
  */
 export function duration(ms) {
-  if (ms == null) return NONE;
-  if (ms < 1_000) return `${Math.max(0, Math.round(ms))}ms`;
-  const s = ms / 1_000;
-  const values = [s / 86_400, (s / 3_600) % 24, (s / 60) % 60, s % 60].map(Math.floor);
-  const first = values.findIndex(Boolean);
-  return [first, first + 1]
-    .filter((at) => values[at])
-    .map((at) => `${values[at]}${"dhms"[at]}`)
-    .join(" ");
+  if (ms == null || ms < 1_000) return exact(ms && Math.max(0, Math.round(ms)));
+  const first = UNITS.findIndex(([, size]) => ms >= size);
+  return exact(ms - (ms % Math.max(1_000, UNITS[first + 1][1])));
 }
 
 /**
- * Return a local time, with its date unless that is today.
+ * Return a length of time without rounding, for a setting: `1d 30m`.
+ * @param {number | null | undefined} ms
+ */
+export function exact(ms) {
+  if (ms == null) return NONE;
+  const parts = UNITS.flatMap(([unit, size], at) => {
+    const value = Math.floor((ms % (UNITS[at - 1]?.[1] ?? Infinity)) / size);
+    return value ? `${value}${unit}` : [];
+  });
+  return parts.join(" ") || "0ms";
+}
+
+/**
+ * Return a local time with its zone, and with its date unless that is today.
  * @param {number} ms Since 1970.
  */
 export function time(ms) {
@@ -56,7 +66,16 @@ export function relative(ms) {
 export function bytes(value) {
   if (value == null) return NONE;
   const power = Math.min(4, Math.floor(Math.log2(value || 1) / 10));
-  return `${Number((value / 1_024 ** power).toFixed(1))} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
+  return `${Number((value / 1_024 ** power).toFixed(1))} ${BYTE_UNITS[power]}`;
+}
+
+/**
+ * Return a size without rounding, for a setting.
+ * @param {number} value
+ */
+export function exactBytes(value) {
+  const power = BYTE_UNITS.findLastIndex((_, at) => value % 1_024 ** at === 0);
+  return `${number(value / 1_024 ** power)} ${BYTE_UNITS[power]}`;
 }
 
 /** @param {number} share */

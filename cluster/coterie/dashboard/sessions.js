@@ -5,13 +5,12 @@
 
 import { h } from "preact";
 import { button } from "./actions.js";
-import { NONE, count, duration, number } from "./format.js";
+import { NONE, count, duration } from "./format.js";
 import { may } from "./rights.js";
-import { code, html, link, small } from "./ui.js";
+import { href } from "./route.js";
+import { code, html, link, more, small } from "./ui.js";
 
 const IDS_PER_REQUEST = 100;
-/** How many revoked grants are read for each session. */
-const REVOKED_MAX = 20;
 const KNOWN_MAX = 10_000;
 /** The kind in a right, for each collection that has grants. */
 const RIGHTS = {
@@ -22,20 +21,15 @@ const RIGHTS = {
 };
 
 /**
- * The sessions that were read, by id. A name never changes, so only those in `holders` are read again.
- * @type {Map<string, Api.SessionView>}
+ * The names of sessions by id. They never change, so each is read once.
+ * @type {Map<string, string | null>}
  */
-const views = new Map();
+const names = new Map();
 /**
  * Sessions on the page that is being loaded.
  * @type {Set<string>}
  */
 const wanted = new Set();
-/**
- * Sessions on that page with a grant that can be revoked. Their revocations can change.
- * @type {Set<string>}
- */
-const holders = new Set();
 
 /**
  * Return the name of a session, or else its id. `loadNames` runs before it is rendered.
@@ -47,31 +41,27 @@ export function nameOf(id, format = (/** @type {string} */ name) => name) {
 }
 
 /** @param {{id: string, format: (name: string) => string}} props */
-const Name = ({ id, format }) => format(views.get(id)?.name ?? id);
+const Name = ({ id, format }) => format(names.get(id) ?? id);
 
 /**
- * Return a link to a session.
+ * Return a link to a session, or only its id for a user who may not open it.
  * @param {string | null} id
  */
-export const sessionLink = (id) => (id ? link(nameOf(id), "session", { id }) : NONE);
+export const sessionLink = (id) =>
+  !id ? NONE : may("read sessions") ? link(nameOf(id), "session", { id }) : code(id);
 
 /**
- * Read the names and revocations that the page needs.
+ * Read the names that the page needs.
  * @param {import("./api.js").Reader} reader
  */
 export async function loadNames(reader) {
-  if (views.size > KNOWN_MAX) views.clear();
-  const missing = [...wanted].filter((id) => !views.has(id) || holders.has(id));
+  if (names.size > KNOWN_MAX || !may("read sessions")) names.clear();
+  const missing = [...wanted].filter((id) => !names.has(id));
   wanted.clear();
-  holders.clear();
   while (missing.length && may("read sessions")) {
     const ids = missing.splice(0, IDS_PER_REQUEST).join();
-    const { sessions } = await reader.get("/v1/sessions", {
-      ids,
-      entries: REVOKED_MAX,
-      limit: IDS_PER_REQUEST,
-    });
-    for (const view of sessions) views.set(view.session, view);
+    const { sessions } = await reader.get("/v1/sessions", { ids, entries: 1, limit: IDS_PER_REQUEST });
+    for (const { session, name } of sessions) names.set(session, name);
   }
 }
 
@@ -89,30 +79,22 @@ export function partOf({ kind, part, units }) {
  * Return the button that revokes a grant, followed by a note if the grant is already revoked.
  * @param {keyof typeof RIGHTS} collection
  * @param {string} name
- * @param {{session: string | null, token: number | null}} holder
+ * @param {{session: string | null, token: number | null, revoked_ends_in_ms?: number | null}} holder
  */
-export function revokeGrant(collection, name, { session, token }) {
+export function revokeGrant(collection, name, { session, token, revoked_ends_in_ms: endsInMs }) {
   if (!session || !token) return null;
-  holders.add(session);
   const action = revokeButton({
     label: "Revoke",
     question: `Revoke this grant of “${name}”?`,
     needs: [`admin ${RIGHTS[collection]}/${name}`],
     effect: async () => html`
-      <p><strong>${views.get(session)?.name}</strong> ${code(session)}, token ${token}</p>
+      <p><strong>${names.get(session)}</strong> ${code(session)}, token ${token}</p>
       <p>The holder is asked to stop. The grant ends when the holder releases it, or else when its session
         expires, with everything that it holds.</p>`,
     // With the token, the request cannot hit the next holder.
     post: (send, body) => send(`POST /v1/${collection}/{name}/revoke`, { name }, { ...body, token }),
   });
-  return [action, h(Revocation, { session, token })];
-}
-
-/** @param {{session: string, token: number}} props */
-function Revocation({ session, token }) {
-  const view = views.get(session);
-  const isRevoked = view?.revoked?.some((grant) => grant.token === token || grant.kind === "session");
-  return small(isRevoked && `Revoked. ${waitingText(view?.expires_in_ms)}`);
+  return [action, small(endsInMs != null && `Revoked. ${waitingText(endsInMs)}`)];
 }
 
 /**
@@ -132,7 +114,7 @@ export const revokeSession = (session) =>
           ${holds.length ? " Then these go to their next waiters:" : " It holds nothing."}</p>
         <ul>
           ${holds.map((hold) => html`<li>${hold.kind} <strong>${hold.name}</strong> ${partOf(hold)}</li>`)}
-          ${more_holds && html`<li>and ${number(more_holds)} more</li>`}
+          ${more_holds && html`<li>${more(more_holds, href("session", { id: session, all: true }))}</li>`}
         </ul>`;
     },
     post: (send, body) => send("POST /v1/sessions/{session}/revoke", { session }, body),

@@ -1,5 +1,6 @@
 // The line at the top of every page: whether the cluster can serve, and what needs attention.
 
+import { Problem, request } from "./api.js";
 import { bytes, count, number, percent } from "./format.js";
 import { badge, html, link } from "./ui.js";
 
@@ -10,6 +11,16 @@ const TITLES_MAX = 2;
  * @param {Api.ClusterView} cluster
  */
 export const memoryShare = ({ memory_use: use }) => (use?.limit_bytes ? use.used_bytes / use.limit_bytes : 0);
+
+/**
+ * Return why this node cannot serve, or null if it can. This needs no right.
+ * @param {import("./api.js").Reader} reader
+ */
+export const whyNotReady = (reader) =>
+  request("/readyz", { signal: reader.timeLimit() }).then(
+    () => null,
+    (error) => (error instanceof Problem && error.status === 503 ? error.message : Promise.reject(error)),
+  );
 
 /** @param {Api.ClusterView} cluster */
 export function statusLine(cluster) {

@@ -1,7 +1,7 @@
 // The charts of tubes, pools and rooms, from the samples of this node.
 
 import { chart } from "./chart.js";
-import { count, duration } from "./format.js";
+import { ZONE, count, duration, number } from "./format.js";
 import { changed, current } from "./route.js";
 import { empty, hint, html, tabs } from "./ui.js";
 
@@ -16,6 +16,7 @@ const PERIODS_MS = { hour: 3_600_000, day: 86_400_000 };
 const NUMBER = {
   format: (value) =>
     value.toLocaleString("en", { notation: "compact", maximumSignificantDigits: value < 10 ? 2 : 3 }),
+  current: number,
 };
 /** For rare events, which would make a line zigzag. */
 const STEPS = { ...NUMBER, isStepped: true };
@@ -85,7 +86,12 @@ async function load(reader, kind, name, layouts) {
   const view = await reader.get("/v1/trends", { kind, name, period: period() });
   const times = Object.values(view.series)[0].map((_, at) => view.start_ms + at * view.step_ms);
   const charts = layouts.map(([title, unit, parts]) => {
-    const lines = parts.map(([series, label, tone]) => ({ label, tone, values: view.series[series] }));
+    const lines = parts.map(([series, label, tone]) => ({
+      label,
+      tone,
+      values: view.series[series],
+      current: view.current?.[series],
+    }));
     return chart({ title, unit, times, periodMs, lines });
   });
   const isUnused = kind === "pool" && times.length > 0 && !(await hadWorker(reader, name, view));
@@ -118,5 +124,5 @@ const section = (charts, warning) => html`
       "Period of the charts",
     )}
     <div>${charts.length ? charts : !warning && empty("No samples yet. The node takes one every 10 seconds.")}</div>
-    ${hint(warning && html`<b class="warning">${warning} </b>`, "Means of this node's samples since its start. A gap is a time without samples.")}
+    ${hint(warning && html`<b class="warning">${warning} </b>`, `The lines are means of this node's samples since its start. A gap is a time without samples. Times are in ${ZONE}.`)}
   </section>`;

@@ -1,5 +1,6 @@
 // The parts that pages are made of. They are plain functions, so that TypeScript checks their arguments.
 
+import { may } from "./rights.js";
 import htm from "htm";
 import { h } from "preact";
 import { useEffect, useRef } from "preact/hooks";
@@ -13,6 +14,9 @@ import { changed, current, href } from "./route.js";
 export const html = htm.bind(h);
 
 const TYPING_MS = 250;
+const LISTED_MAX = 5;
+/** The most entries that the API returns for one object. */
+const ALL_MAX = 10_000;
 
 /**
  * @param {string} title
@@ -92,11 +96,45 @@ export const empty = (text, command) => html`
  * Return `empty` for a list with a filter.
  * @param {string} what In plural.
  * @param {string} command
+ * @param {string[]} kinds Those of the rights to read the whole list.
  */
-export function nothing(what, command) {
+export function nothing(what, command, ...kinds) {
   const { search, prefix, after } = current().query;
-  if (search || prefix) return empty(`No ${what} found for “${search ?? prefix}”.`);
-  return after ? empty(`No more ${what}.`) : empty(`There are no ${what} right now.`, command);
+  const which = kinds.every((kind) => may(`read ${kind}`)) ? what : `${what} that you may read`;
+  if (search || prefix) return empty(`There are no ${which} for “${search ?? prefix}”.`);
+  if (after) return empty(`There are no more ${which}.`);
+  return which === what ? empty(`There are no ${what} right now.`, command) : empty(`There are no ${which}.`);
+}
+
+/**
+ * Return how many entries of a long list to show: the usual number, until the user has followed `more`.
+ * @param {number} usual
+ */
+export const shownMax = (usual) => (current().query.all ? ALL_MAX : usual);
+
+/**
+ * Return the end of a list that was cut, as a link to the rest.
+ * @param {number | undefined} left The number of entries that are not shown.
+ * @param {string} [target] By default, this page with all entries.
+ */
+export function more(left = 0, target) {
+  if (left <= 0) return null;
+  const { name, query } = current();
+  const text = `and ${number(left)} more`;
+  if (!target && query.all) return `${text}; a page shows at most ${number(ALL_MAX)}`;
+  return html`<a href=${target ?? href(name, { ...query, all: true })}>${text}</a>`;
+}
+
+/**
+ * Return the first entries of a list in a cell, one in each line.
+ * @template T
+ * @param {T[]} entries
+ * @param {(entry: T) => Content} line
+ * @param {{unlisted?: number, target?: string}} options Further entries, and the address of the whole list.
+ */
+export function some(entries, line, { unlisted = 0, target } = {}) {
+  const lines = entries.slice(0, shownMax(LISTED_MAX)).map((entry) => html`<div>${line(entry)}</div>`);
+  return lines.length ? [lines, small(more(entries.length + unlisted - lines.length, target))] : null;
 }
 
 /** @param {Record<string, Content>} values By label. */

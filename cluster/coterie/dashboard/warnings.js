@@ -1,13 +1,23 @@
 // Show the warnings of the server, which has all rules and texts: see `api/conditions.py`.
 
-import { number } from "./format.js";
-import { badge, code, html, link, small } from "./ui.js";
+import { href } from "./route.js";
+import { badge, code, html, link, more, small } from "./ui.js";
 
 /** @import { ComponentChildren as Content } from "preact" */
 /** @typedef {[label: string, tone: import("./ui.js").Tone, text: Content]} Line */
 
-/** @type {Record<string, string | undefined>} The jobs to show on the page of a tube. */
-const JOB_STATES = { jobs_failed: "failed", tube_behind: "ready" };
+/** @type {Record<string, string | undefined>} The page that lists each kind. */
+const LISTS = {
+  tube: "tubes",
+  schedule: "schedules",
+  pool: "pools",
+  lock: "locks",
+  semaphore: "semaphores",
+  resource: "resources",
+  room: "rooms",
+  token: "tokens",
+  principal: "usage",
+};
 
 /** @param {Line[]} lines */
 export const attention = (lines) => html`
@@ -23,7 +33,7 @@ export function warningLines(group) {
   const { title, severity, count, worst } = group;
   /** @type {Content[]} */
   const texts = worst.map((one) => [linked(group, one), small(one.advice && withCommands(one.advice))]);
-  if (count > worst.length) texts.push(`And ${number(count - worst.length)} more`);
+  if (count > worst.length) texts.push(more(count - worst.length, href(LISTS[group.kind] ?? "cluster")));
   return texts.map((text) => [title, severity === "critical" ? "bad" : "warning", text]);
 }
 
@@ -49,9 +59,9 @@ function linked(group, { name, text }) {
  */
 function pageOf({ kind, reason }, name) {
   if (["tube", "schedule", "pool", "lock", "resource", "room"].includes(kind))
-    return [kind, { name, state: JOB_STATES[reason] }];
+    return [kind, { name, state: reason === "jobs_failed" ? "failed" : null }];
   if (kind === "semaphore") return ["semaphores", { search: name }];
-  return [{ token: "tokens", principal: "usage" }[kind] ?? "cluster", {}];
+  return [LISTS[kind] ?? "cluster", {}];
 }
 
 /** @param {string} advice */

@@ -42,7 +42,7 @@ class Caller:
     """Sends requests with a token."""
 
     def __init__(self, api: Api, token: str) -> None:
-        self.api = api
+        self.api, self.token = api, token
         self.headers = {"Authorization": f"Bearer {token}"}
 
     async def call(self, call: str, body: Any = None, **headers: str) -> ApiResponse:

@@ -1,7 +1,7 @@
 // Tokens, roles, and who uses how much.
 
 import { button } from "../actions.js";
-import { bytes, number } from "../format.js";
+import { bytes, exactBytes, number } from "../format.js";
 import { identity, may } from "../rights.js";
 import {
   badge,
@@ -32,7 +32,7 @@ export async function tokens(reader, { prefix, after }) {
       Roles: (row) => row.roles.map((role) => [badge(role), " "]),
       Expires: (row) => (row.expires_ms ? moment(row.expires_ms) : "never"),
       Actions: deleteToken,
-    }) ?? nothing("tokens", "coterie tokens create alice --role reader"),
+    }) ?? nothing("tokens", "coterie tokens create alice --role reader", "access"),
     pager(next),
   ];
 }
@@ -46,8 +46,8 @@ export async function roles(reader, { prefix, after }) {
       Role: (row) => row.role,
       Rights: (row) => listed(row.rights),
       "Requests per second": (row) => (row.rate ? number(row.rate) : "no limit"),
-      Memory: (row) => (row.memory_limit ? bytes(row.memory_limit) : "no limit"),
-    }) ?? nothing("custom roles", 'coterie roles set mailer "use jobs/mail"'),
+      Memory: (row) => (row.memory_limit ? exactBytes(row.memory_limit) : "no limit"),
+    }) ?? nothing("custom roles", 'coterie roles set mailer "use jobs/mail"', "access"),
     pager(next),
     hint("The roles admin and reader always exist."),
   ];
@@ -66,7 +66,8 @@ export async function usage(reader, { prefix = "" }) {
         const format = quota.endsWith("-bytes") ? bytes : number;
         return meter(used / (limit || 1), `${format(used)} of ${format(limit)}`);
       },
-    }) ?? empty("No principal with such a name uses anything."),
+    }) ??
+      empty(`No principal with such a name${may("read cluster") ? "" : " that you may see"} uses anything.`),
     hint(`At node ${node}. A principal may take at most as much of each quota as remains for the others.`),
   ];
 }
@@ -82,8 +83,11 @@ const top = (title) => [
   !identity.principal &&
     notice(
       "warning",
-      "Access control is off: every client may do everything, and there is no audit log. Turn it on with ",
-      code("--access on"),
+      "Access control is off: every client may do everything, and there is no audit log. To turn it on, start each node with ",
+      code("coterie serve --access on"),
+      ". A cluster of ",
+      code("coterie dev"),
+      " is only for your own machine, and has none.",
     ),
 ];
 

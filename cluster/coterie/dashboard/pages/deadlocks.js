@@ -1,8 +1,8 @@
 // Deadlocks as graphs: sessions and objects in a ring, with the same steps as text.
 
 import { sessionLink, nameOf, revokeSession } from "../sessions.js";
-import { count, shorten } from "../format.js";
-import { hint, html } from "../ui.js";
+import { shorten } from "../format.js";
+import { hint, html, more, shownMax } from "../ui.js";
 
 const SHOWN_MAX = 3;
 const BOX = { width: 132, height: 30, characters: 18 };
@@ -11,8 +11,8 @@ const ROW = 76;
 
 /** @param {Api.Deadlocks} found */
 export const deadlocks = ({ deadlocks, complete }) => [
-  deadlocks.slice(0, SHOWN_MAX).map(deadlock),
-  deadlocks.length > SHOWN_MAX && hint(`And ${count(deadlocks.length - SHOWN_MAX, "more deadlock")}.`),
+  deadlocks.slice(0, shownMax(SHOWN_MAX)).map(deadlock),
+  deadlocks.length > shownMax(SHOWN_MAX) && hint(more(deadlocks.length - shownMax(SHOWN_MAX))),
   !complete && hint("Not all sessions were checked for deadlocks. The page of a session checks that one."),
 ];
 

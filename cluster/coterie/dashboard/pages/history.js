@@ -1,7 +1,8 @@
 // The history of locks: which session held one at which time.
 
 import { PAGE_SIZE } from "../api.js";
-import { duration, time } from "../format.js";
+import { ZONE, duration, time } from "../format.js";
+import { may } from "../rights.js";
 import { changed } from "../route.js";
 import { badge, empty, filter, heading, hint, html, notice, pager, small, table } from "../ui.js";
 
@@ -47,9 +48,11 @@ export async function history(reader, { name, at, after }) {
       End: (grant) => badge(...ENDS[grant.end ?? "held"]),
       "Fencing token": (grant) => grant.token,
     }) ??
-      empty(name || at ? "This node has no record of such a grant." : "This node has seen no grants yet."),
+      empty(
+        `This node has no record of ${name || at ? "such a" : "any"} grant${may("read locks") ? "" : " that you may read"}.`,
+      ),
     pager(next),
-    hint(coverage(complete), ` Times are in ${Intl.DateTimeFormat().resolvedOptions().timeZone}.`),
+    hint(coverage(complete), ` Times are in ${ZONE}.`),
   ];
 }
 

@@ -1,11 +1,11 @@
 // Tubes and their jobs.
 
 import { button, field } from "../actions.js";
-import { PAGE_SIZE, Problem } from "../api.js";
+import { PAGE_SIZE, Problem, forPeople } from "../api.js";
 import { sessionLink } from "../sessions.js";
-import { count, duration, number, payload, sentence, shorten, time } from "../format.js";
+import { count, duration, exact, number, payload, sentence, shorten, time } from "../format.js";
 import { partsProgress, waitsForParts } from "../parts.js";
-import { changed, current, href } from "../route.js";
+import { changed } from "../route.js";
 import { findJobs, forgetSearch } from "../search.js";
 import {
   FAILURE_STATES,
@@ -13,7 +13,6 @@ import {
   conditionsOf,
   describe,
   describeBlocked,
-  findJobId,
   purgeAll,
   retryAll,
   selectorOf,
@@ -39,6 +38,7 @@ import {
   table,
   tabs,
 } from "../ui.js";
+import { endedJob, readJob } from "./ended.js";
 
 /** @import { Send } from "../actions.js" */
 /** @import { Reader } from "../api.js" */
@@ -106,7 +106,7 @@ export async function tubes(reader, { prefix, after }) {
       Failed: jobsIn("failed"),
       "Oldest ready": (row) => duration(row.oldest_ready_ms),
       "Waiting workers": (row) => amount(row.waiting),
-    }) ?? nothing("tubes", "coterie jobs put mail hello"),
+    }) ?? nothing("tubes", "coterie jobs put mail hello", "jobs"),
     pager(next),
   ];
 }
@@ -124,7 +124,7 @@ export async function tube(reader, query) {
       view.paused
         ? `Tube, paused for another ${duration(view.resumes_in_ms)}.`
         : `Tube with ${count(view.waiting ?? 0, "waiting worker")}.`,
-      view.paused ? resume(name) : pause(name),
+      [pause(name, view.paused), view.paused && resume(name)],
     ),
     view.failing && notice("bad", "Most recent attempts have failed, or many jobs keep failing."),
     !!view.suspects &&
@@ -160,10 +160,10 @@ export async function tube(reader, query) {
             small(view.group_limit === 1 && view.failed_blocks_group && "a failed job blocks its group"),
           ],
           Rate: view.rate && [
-            `${number(view.rate.limit)} per ${duration(view.rate.per_ms)}`,
+            `${number(view.rate.limit)} per ${exact(view.rate.per_ms)}`,
             small(view.throttled_for_ms && `next job in ${duration(view.throttled_for_ms)}`),
           ],
-          "Finished jobs stay": view.keep_ms ? duration(view.keep_ms) : null,
+          "Finished jobs stay": view.keep_ms ? exact(view.keep_ms) : null,
           ...retryFacts(view.retry),
         })
       : null,
@@ -275,7 +275,8 @@ function argumentsOf({ name, body }, search = "") {
 
 /** @type {Page} */
 export async function job(reader, { id = "", after }) {
-  const job = await reader.get("/v1/jobs/{job}", { job: await findJobId(reader, id) });
+  const job = await readJob(reader, id);
+  if (!job) return endedJob(reader, id);
   const { last_error: error, tube } = job;
   const group = { name: job.name ?? "", error: error?.type ?? "" };
   const hasFailed = FAILURE_STATES.split(",").includes(job.state);
@@ -302,7 +303,7 @@ export async function job(reader, { id = "", after }) {
       Due: time(job.due_at_ms),
       ...(job.principal && { Principal: job.principal }),
       Priority: job.priority,
-      "Time to run": duration(job.ttr_ms),
+      "Time to run": exact(job.ttr_ms),
       Key: job.key,
       Group: job.group,
       Schedule: job.schedule && link(job.schedule, "schedule", { name: job.schedule }),
@@ -354,7 +355,7 @@ export function retryFacts(retry) {
   const { max_failures: limit, delay_ms } = retry ?? {};
   return {
     "Given up": limit == null ? null : limit ? `after ${count(limit, "failure")}` : "never",
-    "First backoff": duration(delay_ms),
+    "First backoff": exact(delay_ms),
   };
 }
 
@@ -369,6 +370,7 @@ const stateOf = ({
   session,
   worker,
   time_left_ms,
+  reserved_for_ms,
   blocked_by,
   parts,
   parent,
@@ -386,10 +388,14 @@ const stateOf = ({
       state === "failed" ? ", which has its key" : " of its group",
     ],
   ),
-  small(time_left_ms && `${duration(time_left_ms)} left`),
+  small(
+    reserved_for_ms != null
+      ? `for ${duration(reserved_for_ms)}`
+      : time_left_ms && `${hasEnded({ state }) ? "kept for another" : "ready in"} ${duration(time_left_ms)}`,
+  ),
 ];
 
-/** @param {Api.JobView} job */
+/** @param {{state: string}} job */
 const hasEnded = (job) => ["done", "cancelled"].includes(job.state);
 
 /** @param {Api.JobView} job */
@@ -420,9 +426,7 @@ const fail = ({ job, tube, cancel_requested }) =>
     isDangerous: true,
     async run(send) {
       const { state } = await send("POST /v1/jobs/{job}/fail", { job }, { force: true });
-      if (state === "failed") return `Job #${job} has failed.`;
-      leave(tube);
-      return `Job #${job} was cancelled.`;
+      return `Job #${job} ${state === "failed" ? "has failed" : "was cancelled"}.`;
     },
   });
 
@@ -457,10 +461,10 @@ function retry(job) {
  * @param {(job: Api.JobView) => object} commandFor
  */
 async function sendForEach(send, jobs, commandFor) {
-  /** @type {{answers: {body: {detail?: string, cancelled?: boolean, cancel_requested?: boolean, retried?: number, blocked?: Api.BlockedJob[], state?: string}}[]}} */
+  /** @type {{answers: {body: {detail?: string, code?: string, cancelled?: boolean, cancel_requested?: boolean, retried?: number, blocked?: Api.BlockedJob[], state?: string}}[]}} */
   const { answers } = await send("POST /v1/batch", {}, { commands: jobs.map(commandFor) });
   const failures = answers.flatMap(({ body }, at) => {
-    if (body.detail) return body.detail;
+    if (body.detail) return forPeople({ ...body, detail: body.detail });
     if (body.blocked?.length) return describeBlocked(body.blocked);
     const hadEffect = body.cancelled || body.cancel_requested || body.retried;
     return hadEffect ? [] : `job ${jobs[at].job} is already ${body.state ?? "reserved, retried or deleted"}`;
@@ -468,14 +472,17 @@ async function sendForEach(send, jobs, commandFor) {
   return { failures, stopping: answers.filter(({ body }) => body.cancel_requested).length };
 }
 
-/** @param {string} tube */
-const pause = (tube) =>
+/**
+ * @param {string} tube
+ * @param {boolean} isPaused
+ */
+const pause = (tube, isPaused) =>
   button({
-    label: "Pause",
-    question: `Pause “${tube}”?`,
+    label: isPaused ? "Change pause" : "Pause",
+    question: isPaused ? `Change the end of the pause of “${tube}”?` : `Pause “${tube}”?`,
     effect:
       "Workers get no further jobs until the pause ends. Reserved jobs continue, and new jobs can be put.",
-    fields: field("Length, such as 30s, 15m or 2d", "for", { defaultValue: "1h", required: true }),
+    fields: field("Length from now, such as 30s, 15m or 2d", "for", { defaultValue: "1h", required: true }),
     needs: [`admin jobs/${tube}`],
     async run(send, fields) {
       const { resumes_in_ms } = await send(
@@ -483,7 +490,7 @@ const pause = (tube) =>
         { tube },
         { for: fields.get("for") },
       );
-      return `“${tube}” is paused for ${duration(resumes_in_ms)}.`;
+      return `“${tube}” is paused for ${exact(resumes_in_ms)}.`;
     },
   });
 
@@ -517,7 +524,6 @@ const cancel = ({ job, tube, state, parts, parent }) =>
       if (cancel_requested && parts) return `Job #${job} and its parts are being cancelled.`;
       if (cancel_requested) return `The worker of job #${job} was asked to stop.`;
       if (!cancelled) throw new Problem(409, "the job was not cancelled, because it is already gone");
-      leave(tube);
       return `Job #${job} was cancelled.`;
     },
   });
@@ -587,12 +593,4 @@ function onSelected(tube, jobs, verb) {
       return sentence(result);
     },
   });
-}
-
-/**
- * Go from the page of a deleted job to its tube.
- * @param {string} name
- */
-function leave(name) {
-  if (current().name === "job") location.replace(href("tube", { name }));
 }

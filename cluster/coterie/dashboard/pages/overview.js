@@ -1,11 +1,12 @@
 // The first page: what needs attention now, and the charts of all tubes, pools and rooms.
 
-import { request } from "../api.js";
 import { sessionLink } from "../sessions.js";
-import { count, number } from "../format.js";
+import { count } from "../format.js";
 import { may } from "../rights.js";
+import { href } from "../route.js";
+import { whyNotReady } from "../status.js";
 import { allTrends } from "../trends.js";
-import { heading, hint, link } from "../ui.js";
+import { heading, hint, link, more } from "../ui.js";
 import { attention, warningLines } from "../warnings.js";
 
 /** @import { Line } from "../warnings.js" */
@@ -15,12 +16,11 @@ const LIST = new Intl.ListFormat("en");
 
 /** @type {import("../route.js").Page} */
 export async function overview(reader) {
-  const [{ warnings, incomplete, restricted }, cycles, cluster, isCurrent, trends] = await Promise.all([
+  const [{ warnings, incomplete, restricted }, cycles, cluster, isOutdated, trends] = await Promise.all([
     reader.get("/v1/warnings"),
     may("read sessions") ? reader.get("/v1/deadlocks") : null,
     may("read cluster") ? reader.get("/v1/cluster") : null,
-    // This needs no right.
-    request("/readyz", { signal: reader.signal }).then(Boolean, () => false),
+    whyNotReady(reader),
     allTrends(reader),
   ]);
   const problems = [
@@ -29,7 +29,7 @@ export async function overview(reader) {
     ...warnings.flatMap(warningLines),
   ];
   const unchecked = [
-    !isCurrent && "recent changes (this node cannot serve)",
+    !!isOutdated && "recent changes (this node cannot serve)",
     !cluster && "the nodes",
     !cycles ? "deadlocks" : !cycles.complete && "some sessions",
     ...incomplete.map((kind) => `${kind} after the first 5,000`),
@@ -73,6 +73,6 @@ function deadlockLines(deadlocks) {
       likely ? "bad" : "warning",
       ["Sessions ", sessions.map((id, at) => [at > 0 && " and ", sessionLink(id)]), " wait for each other"],
     ]);
-  const more = deadlocks.length - lines.length;
-  return more ? [...lines, ["Deadlock", "bad", link(`And ${number(more)} more`, "locks", {})]] : lines;
+  const rest = more(deadlocks.length - lines.length, href("locks", { all: true }));
+  return rest ? [...lines, ["Deadlock", "bad", rest]] : lines;
 }

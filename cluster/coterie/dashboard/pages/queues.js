@@ -1,8 +1,8 @@
 // Waiting rooms and FIFO queues.
 
 import { button, field } from "../actions.js";
-import { PAGE_SIZE } from "../api.js";
-import { count, duration, number, time } from "../format.js";
+import { PAGE_SIZE, Problem } from "../api.js";
+import { count, duration, exact, number, time } from "../format.js";
 import { trendsOf } from "../trends.js";
 import {
   amount,
@@ -39,17 +39,14 @@ export async function rooms(reader, { prefix, after }) {
       Waiting: (row) => amount(row.waiting, "warning"),
       Active: (row) => amount(row.active),
       Joined: (row) => amount(row.joined),
-      "Admission rate": ({ window_size: size, window_interval_ms: ms }) => [
-        rate(size, ms),
-        small(`${number(size)} every ${duration(ms)}`),
-      ],
+      "Admission rate": admissionRate,
       "Next admission in": (row) => duration(row.next_slide_in_ms),
       "Wait of the last visitor": ({ waiting, window_size, window_interval_ms, next_slide_in_ms }) =>
         waiting && next_slide_in_ms !== null
           ? duration(next_slide_in_ms + Math.floor((waiting - 1) / window_size) * window_interval_ms)
           : null,
       Actions: (row) => [changeRate(row), pause(row)],
-    }) ?? nothing("waiting rooms", "coterie rooms set sale --rate 300/1m"),
+    }) ?? nothing("waiting rooms", "coterie rooms set sale --rate 300/1m", "rooms"),
     pager(next),
   ];
 }
@@ -66,9 +63,9 @@ export async function room(reader, { name = "" }) {
       Waiting: number(view.waiting),
       Active: number(view.active),
       Joined: number(view.joined),
-      "Admission rate": rate(view.window_size, view.window_interval_ms),
+      "Admission rate": admissionRate(view),
       "Next admission in": duration(view.next_slide_in_ms),
-      ...(view.stay_ms && { Stay: duration(view.stay_ms), "Longest stay": duration(view.stay_max_ms) }),
+      ...(view.stay_ms && { Stay: exact(view.stay_ms), "Longest stay": exact(view.stay_max_ms) }),
     }),
     await trendsOf(reader, "room", name),
   ];
@@ -90,9 +87,9 @@ export async function fifos(reader, { prefix, after }) {
         duration(mean_ms),
         small(p90_ms && `90% within ${duration(p90_ms)}`),
       ],
-      "Admission rate": ({ hold_times: { mean_ms } }) => (mean_ms ? rate(1, mean_ms) : null),
+      "Admission rate": ({ hold_times: { mean_ms } }) => (mean_ms ? rate(mean_ms) : null),
       "Wait of a new ticket": ({ length, hold_times: { mean_ms } }) => duration(mean_ms && length * mean_ms),
-    }) ?? nothing("FIFO queues", "coterie fifos --help"),
+    }) ?? nothing("FIFO queues", "coterie fifos --help", "fifos"),
     pager(next),
   ];
 }
@@ -118,11 +115,17 @@ export async function fifo(reader, { name = "", after }) {
 }
 
 /** @param {Api.RoomView} view */
+const admissionRate = ({ rate: { limit, per_ms }, window_size: size, window_interval_ms: ms }) => [
+  `${number(limit)} every ${exact(per_ms)}`,
+  small(size !== limit && `in groups of ${number(size)} every ${exact(ms)}`),
+];
+
+/** @param {Api.RoomView} view */
 const changeRate = ({ room, rate: before }) =>
   button({
     label: "Change rate",
     question: `Change the admission rate of “${room}”?`,
-    effect: `It admits ${number(before.limit)} in ${duration(before.per_ms)}. Admitted visitors stay admitted.`,
+    effect: `It admits ${number(before.limit)} in ${exact(before.per_ms)}. Admitted visitors stay admitted.`,
     fields: [
       field("Visitors", "limit", { type: "number", min: 1, placeholder: "unchanged" }),
       field("In this time, such as 1m", "per", { placeholder: "unchanged" }),
@@ -130,9 +133,13 @@ const changeRate = ({ room, rate: before }) =>
     needs: [`admin rooms/${room}`],
     async run(send, fields) {
       const [limit, per] = [fields.get("limit"), fields.get("per")];
+      if (!limit && !per)
+        throw new Problem(400, "nothing was changed; enter the visitors, the time, or both");
+      // If the room was deleted in the meantime, PUT would create it again.
+      await send("GET /v1/rooms/{room}", { room });
       const changes = { rate: { ...(limit && { limit: Number(limit) }), ...(per && { per }) } };
       const set = await send("PUT /v1/rooms/{room}", { room }, changes);
-      return `“${room}” admits ${number(set.rate.limit)} in ${duration(set.rate.per_ms)}.`;
+      return `“${room}” admits ${number(set.rate.limit)} in ${exact(set.rate.per_ms)}.`;
     },
   });
 
@@ -153,8 +160,5 @@ function pause({ room, paused }) {
   });
 }
 
-/**
- * @param {number} admitted
- * @param {number} ms
- */
-const rate = (admitted, ms) => `${number(Number(((60_000 * admitted) / ms).toPrecision(3)))} per minute`;
+/** @param {number} turnMs */
+const rate = (turnMs) => `${number(Number((60_000 / turnMs).toPrecision(3)))} per minute`;

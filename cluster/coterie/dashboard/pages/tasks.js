@@ -3,7 +3,8 @@
 import { button } from "../actions.js";
 import { PAGE_SIZE, Problem } from "../api.js";
 import { sessionLink, revokeGrant } from "../sessions.js";
-import { count, duration, number, relative } from "../format.js";
+import { count, duration, number, payload, relative } from "../format.js";
+import { changed } from "../route.js";
 import { trendsOf } from "../trends.js";
 import {
   amount,
@@ -13,20 +14,27 @@ import {
   filter,
   heading,
   hint,
+  html,
   lastError,
   link,
+  more,
   nothing,
   notice,
   pager,
   section,
+  shownMax,
   small,
   table,
+  tabs,
 } from "../ui.js";
 
 /** @import { Page } from "../route.js" */
 
 /** @type {Record<Api.TaskView["state"], import("../ui.js").Tone>} */
-const TONES = { held: "good", free: "info", delayed: "warning", blocked: "warning", failed: "bad" };
+const TONES = { failed: "bad", held: "good", free: "info", delayed: "warning", blocked: "warning" };
+
+/** @param {string} state */
+const labelOf = (state) => (state === "held" ? "running" : state);
 
 /**
  * Return whether a pool is the record of the schedules that a deployment has removed (`declarations.py`).
@@ -48,9 +56,10 @@ export async function pools(reader, { prefix, after }) {
       Tasks: (one) => amount(one.task_count),
       Free: (one) => amount(one.free_count),
       Delayed: (one) => amount(one.delayed_count, "warning"),
-      Failed: (one) => amount(one.failed_count, "bad"),
+      Failed: ({ pool: name, failed_count: failed }) =>
+        failed ? link(amount(failed, "bad"), "pool", { name, state: "failed" }) : amount(0),
       Workers: (one) => amount(one.session_count),
-    }) ?? nothing("pools", "coterie tasks put imports customers"),
+    }) ?? nothing("pools", "coterie tasks put imports customers", "tasks"),
     records.length > 0 &&
       hint(
         "Deployments have recorded their removed schedules and limits in: ",
@@ -61,7 +70,7 @@ export async function pools(reader, { prefix, after }) {
 }
 
 /** @type {Page} */
-export async function pool(reader, { name = "", after }) {
+export async function pool(reader, { name = "", state, after }) {
   const view = await reader.get("/v1/pools/{pool}", { pool: name, after, limit: PAGE_SIZE });
   const { task_count, failed_count, failing, sessions } = view;
   if (isRecord(view, sessions.length))
@@ -73,6 +82,9 @@ export async function pool(reader, { name = "", after }) {
       table(view.tasks, (task) => task.id, { "Removed by a deployment": (task) => task.id }),
       pager(view.next),
     ];
+  const { rows, next } = state
+    ? await reader.list("/v1/pools/{pool}", { pool: name, state, after }, (page) => page.tasks)
+    : { rows: view.tasks, next: view.next };
   return [
     heading(
       name,
@@ -85,16 +97,25 @@ export async function pool(reader, { name = "", after }) {
         failing.map((id, at) => [at > 0 && ", ", link(id, "task", { pool: name, id })]),
       ),
     await trendsOf(reader, "pool", name),
-    tasks(name, view.tasks),
-    pager(view.next),
+    tabs(
+      [undefined, ...Object.keys(TONES)].map((one) => [
+        one ? labelOf(one) : "all",
+        changed({ state: one }),
+        one === state,
+      ]),
+    ),
+    tasks(name, rows) ??
+      (!next && empty(`This pool has no ${after ? "more " : ""}${state ? `${labelOf(state)} ` : ""}tasks.`)),
+    pager(next),
     section(
-      sessions.length > PAGE_SIZE ? `First ${PAGE_SIZE} workers` : "Workers",
-      table(sessions.slice(0, PAGE_SIZE), (worker) => worker.session, {
+      "Workers",
+      table(sessions.slice(0, shownMax(PAGE_SIZE)), (worker) => worker.session, {
         Session: (worker) => sessionLink(worker.session),
         Running: (worker) => amount(worker.held),
         "Fair share": (worker) => amount(worker.share),
         Joined: (worker) => `${duration(worker.joined_for_ms)} ago`,
       }) ?? empty("This pool has no workers."),
+      hint(more(sessions.length - shownMax(PAGE_SIZE))),
     ),
   ];
 }
@@ -106,6 +127,7 @@ export async function task(reader, { pool = "", id = "" }) {
     heading(id, ["Task of pool ", link(pool, "pool", { name: pool })]),
     tasks(pool, [view]),
     view.last_error && lastError(view.last_error),
+    view.data != null && section("Data", html`<pre class="card">${payload(view.data, 2)}</pre>`),
   ];
 }
 
@@ -121,18 +143,18 @@ const tasks = (pool, views) =>
       small(principal && `put by ${principal}`),
     ],
     State: ({ state, holder, held_for_ms, delayed_for_ms }) => [
-      badge(state === "held" ? "running" : state, TONES[state]),
+      badge(labelOf(state), TONES[state]),
       small(holder && ["on ", sessionLink(holder), ` for ${duration(held_for_ms)}`]),
       small(delayed_for_ms && `${duration(delayed_for_ms)} left`),
     ],
     Attempts: (task) => amount(task.attempts),
     Failures: (task) => amount(task.failures, "bad"),
     "Last error": ({ last_error: error }) => error && [relative(error.at_ms), errorLine(error)],
-    Actions: ({ id, state, holder, token }) => [
+    Actions: ({ id, state, holder, token, revoked_ends_in_ms }) => [
       (state === "failed" || state === "delayed") && retry(pool, id),
-      revokeGrant("pools", pool, { session: holder, token }),
+      revokeGrant("pools", pool, { session: holder, token, revoked_ends_in_ms }),
     ],
-  }) ?? empty("This pool has no tasks.");
+  });
 
 /**
  * @param {string} pool

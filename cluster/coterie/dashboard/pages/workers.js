@@ -2,9 +2,22 @@
 
 import { sessionLink } from "../sessions.js";
 import { duration, number } from "../format.js";
-import { badge, facts, filter, heading, hint, html, link, nothing, notice, small, table } from "../ui.js";
+import {
+  badge,
+  code,
+  facts,
+  filter,
+  heading,
+  hint,
+  html,
+  link,
+  nothing,
+  notice,
+  small,
+  some,
+  table,
+} from "../ui.js";
 import { cancelBadge } from "./jobs.js";
-import { some } from "./locks.js";
 
 /** @param {Api.WorkerActivity} activity */
 const isWork = (activity) => activity.held_for_ms != null;
@@ -36,7 +49,7 @@ export async function workers(reader, { prefix }) {
       "Works for": ([, all]) =>
         some([...Map.groupBy(all, ({ tube, pool }) => `${tube}\n${pool}`).values()], ([one]) => source(one)),
       Doing: ([, all]) => some(longestFirst(all), work),
-    }) ?? nothing("workers", "coterie jobs work mail -- cat"),
+    }) ?? nothing("workers", "coterie jobs work mail -- cat", "jobs", "tasks"),
     hint("A worker of a tube is known while it holds a job or waits for one."),
   ];
 }
@@ -52,7 +65,7 @@ function source({ tube, pool }) {
 }
 
 /** @param {Api.WorkerActivity} activity */
-function work({ tube, pool, job, task, held_for_ms, cancel_requested }) {
+function work({ tube, pool, job, name, task, held_for_ms, cancel_requested }) {
   const target = job ? link(`Job #${job}`, "job", { id: job }) : link(task, "task", { pool, id: task });
-  return html`${target} <span class="muted">of ${tube ?? pool}, for</span> ${duration(held_for_ms)}${cancelBadge(cancel_requested)}`;
+  return html`${target} ${name && code(name)} <span class="muted">of ${tube ?? pool}, for</span> ${duration(held_for_ms)}${cancelBadge(cancel_requested)}`;
 }
