@@ -475,19 +475,27 @@ async def test_find_an_order_and_retry_only_its_kind(api: Api, page: Page) -> No
     await main.get_by_role("listitem").filter(has_text="Failing tube").get_by_role("link").click()
     await expect(page.locator("td[data-label=Example]")).to_have_count(3)
 
-    held: asyncio.Queue[Route] = asyncio.Queue()
-    await page.route("**/jobs?*after=*", lambda route: held.put_nowait(route))
+    may_continue, later_pages = asyncio.Event(), []
+
+    async def hold(route: Route) -> None:
+        later_pages.append(route)
+        await may_continue.wait()
+        await route.continue_()
+
+    await page.route("**/jobs?*after=*", hold)
     await page.get_by_label("Search").fill("4711")
     await expect(main).to_contain_text("Still searching")
     await expect(main).not_to_contain_text("No unfinished jobs")
     deleted = _put_order(api, 4711, "shop.ship")
-    await (await held.get()).continue_()
+    may_continue.set()
     arguments = page.locator("td[data-label=Arguments] code")
     await expect(arguments).to_have_count(2)
+    await expect(main).to_contain_text("Searched at")
     # An update reads only the jobs that were found.
+    later_pages.clear()
     await api.delete(f"/v1/jobs/{deleted}")
     await expect(arguments).to_have_text(['["eur"] {"order":4711}'])
-    assert held.empty()
+    assert later_pages == []
 
     await main.get_by_role("link", name=f"#{kind[1]}").click()
     await expect(page.locator("pre").nth(1)).to_have_text(TRACEBACK * 20)
