@@ -150,8 +150,8 @@ def test_the_patched_functions_are_called() -> None:
 
 def test_a_replacement_must_accept_the_arguments_of_the_original() -> None:
     """Otherwise, the node would crash, and a check would report this as the planted bug."""
-    with pytest.raises(TypeError, match=r"Session\.renew has other parameters"):
-        replaced(Session, renew=lambda self: None).__enter__()
+    with pytest.raises(TypeError, match=r"Session\.extend has other parameters"):
+        replaced(Session, extend=lambda self: None).__enter__()
     with pytest.raises(TypeError, match=r"Session\.size is not a function"):
         replaced(Session, size=lambda self: 0).__enter__()
 

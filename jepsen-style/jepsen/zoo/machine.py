@@ -96,19 +96,19 @@ def _tokens_from_the_start() -> Off:
 def _renewals_halved() -> Off:
     """A keepalive renews only half of the TTL."""
 
-    def stingy(self: Session, now_ms: int) -> None:
-        self.deadline_ms = max(self.deadline_ms, now_ms + self.ttl_ms // 2)
+    def stingy(self: Core, session: Session, ttl_ms: int = 0) -> None:
+        session.extend(self.now_ms + max(ttl_ms, session.ttl_ms) // 2)
 
-    return replaced(Session, renew=stingy)
+    return replaced(Core, renew=stingy)
 
 
 def _late_renewals_taken() -> Off:
     """A session ends a second late: a keepalive after its deadline still counts."""
 
-    def lenient(self: Session, now_ms: int) -> None:
-        self.deadline_ms = now_ms + self.ttl_ms + 1_000
+    def lenient(self: Core, session: Session, ttl_ms: int = 0) -> None:
+        session.extend(self.now_ms + max(ttl_ms, session.ttl_ms) + 1_000)
 
-    return replaced(Session, renew=lenient)
+    return replaced(Core, renew=lenient)
 
 
 def _half_freed() -> Off:

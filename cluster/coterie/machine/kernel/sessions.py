@@ -133,14 +133,6 @@ class Session:
         unknown = (one.grant for one in revoked.values() if one.grant.hold not in known)
         return tuple(islice(unknown, most))
 
-    def revoked_ends_in_ms(self, token: int, now_ms: int) -> int | None:
-        """Return the time after which a revoked grant has certainly ended; None if it is not revoked."""
-        revocation = (self.revoked or {}).get(token)
-        if revocation is None and not self.is_revoked:
-            return None
-        deadline_ms = self.deadline_ms if revocation is None else revocation.deadline_ms
-        return max(0, deadline_ms - now_ms)
-
     def ensure_holds(self, used: Iterable[int] = ()) -> SessionHolds:
         """Return `holds`, and create it if necessary. `used` is passed to a new `SessionHolds`."""
         if self.holds is None:
@@ -325,6 +317,14 @@ class Sessions:
     def refusal(self, id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for an id without a live session."""
         return SessionExpired(id) if self.existed(id) else SessionNotFound(id)
+
+    def revoked_ends_in_ms(self, id: str | None, token: int, now_ms: int) -> int | None:
+        """Return the time after which a revoked grant of a session has certainly ended; None if it is not revoked."""
+        if (session := self._by_id.get(id or "")) is None or not session.revoked:
+            return None
+        if (revocation := session.revoked.get(token)) is not None:
+            return max(0, revocation.deadline_ms - now_ms)
+        return max(0, session.deadline_ms - now_ms) if session.is_revoked else None
 
     def existed(self, id: str) -> bool:
         """Return whether the token in the id has been used. The rest of the id is not checked."""

@@ -395,7 +395,7 @@ class Semaphores(Primitive):
                 grant.units,
                 self._core.outages.age_ms(grant.since_ms, now_ms),
                 grant.note,
-                self._core.holder(grant.session).revoked_ends_in_ms(token, now_ms),
+                self._core.sessions.revoked_ends_in_ms(grant.session, token, now_ms),
             )
             for token, grant in islice(semaphore.holders.items(), limits.SHOWN_MAX)
         ]

@@ -309,7 +309,7 @@ class Locks(Primitive):
                 mode_of(grant.shared),
                 core.outages.age_ms(grant.since_ms, now_ms),
                 grant.note,
-                core.holder(grant.session).revoked_ends_in_ms(grant.token, now_ms),
+                core.sessions.revoked_ends_in_ms(grant.session, grant.token, now_ms),
             )
             for grant in islice(lock.holders.values(), most or limits.SHOWN_MAX)
         ]

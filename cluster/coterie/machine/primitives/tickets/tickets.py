@@ -661,7 +661,7 @@ def _view(core: Core, ticket: Ticket, now_ms: int, *, with_data: bool = True) ->
         principal=ticket.principal or UNSET,
         revoked_ends_in_ms=None
         if claim is None
-        else core.holder(claim.session).revoked_ends_in_ms(claim.token, now_ms),
+        else core.sessions.revoked_ends_in_ms(claim.session, claim.token, now_ms),
     )
 
 
