@@ -61,6 +61,7 @@ async def test_a_team_sees_that_its_node_has_no_majority(tmp_path, page):
             await expect(page.get_by_role("alert")).to_contain_text("data may be out of date")
             await expect(page.get_by_role("banner")).to_contain_text("Not serving")
             await expect(page.locator(".live:not(.on)")).to_have_text("Retrying")
+            await expect(page.locator("td small", has_text="since")).to_have_count(0)
         await asyncio.to_thread(cluster.restart, "n2")
         await expect(page.locator(".live.on")).to_have_text("Live")
         await expect(page.get_by_role("alert")).to_have_count(0)
@@ -116,6 +117,12 @@ async def test_a_team_is_not_told_that_there_is_nothing(make_api, page):
         elif address != "usage":
             await visit(page, address.format_map(shop.sessions), re.compile("No access|Job #1"))
             await expect(main).not_to_contain_text("ada@example.com")
+    for address in ("tubes", "schedules", "pools", "rooms", "fifos", "history"):
+        await visit(
+            page, f"{address}?{'name' if address == 'history' else 'prefix'}=m", PAGES[address]
+        )
+        await expect(main.get_by_role("searchbox")).to_have_value("m")
+        await expect(main).to_contain_text("that you may read")
 
 
 async def test_a_team_sees_its_pending_revocations(make_api, page):
@@ -161,6 +168,8 @@ async def test_work_that_stands_still_is_not_all_clear(api, page):
         await expect(lines).to_contain_text(text)
     await lines.get_by_role("link", name="hangs").click()
     await expect(row(page, "#1")).to_contain_text("for 31m")
+    await visit(page, "job?id=2", "Job #2")
+    await expect(fact(page, "Attempts")).to_have_text("3131 postponed or interrupted")
 
 
 async def test_the_session_of_a_killed_command(api, page):
@@ -193,6 +202,8 @@ async def test_nested_commands_in_a_deadlock(api, page):
         await visit(page, "locks", "Locks")
         step = r"coterie lock (\w).* waits for (?!\1)(\w), blocked by coterie lock \2"
         await expect(page.locator(".deadlock li")).to_have_text([re.compile(step)] * 2)
+        await visit(page, "lock?name=a", "a")
+        await expect(page.locator(".deadlock li")).to_have_count(2)
 
 
 async def test_a_day_with_a_midnight_and_a_time_without_a_leader(make_api, page):
@@ -271,10 +282,17 @@ async def test_extend_a_pause_with_the_keyboard(api, page):
     await api.call("PUT", "/v1/tubes/mail/pause", {"for": "5m"})
     await page.goto(f"{url_of(api)}#/tube?name=mail")
     await page.get_by_role("button", name="Change pause").click()
+    await expect(page.get_by_label("Length")).to_be_focused()
+    await page.get_by_label("Length").fill("1 hour")
+    await page.keyboard.press("Enter")
+    await expect(page.get_by_role("alert")).to_have_text(re.compile('^"1 hour" is not a duration'))
     await page.get_by_label("Length").fill("24h30m")
     await page.keyboard.press("Enter")
     await expect(page.locator("#toast")).to_have_text("“mail” is paused for 1d 30m.")
     assert (await api.get("/v1/tubes/mail")).body["resumes_in_ms"] == 1_470 * MINUTE_MS
+    await page.get_by_role("button", name="Resume").click()
+    await page.keyboard.press("Enter")
+    await expect(page.locator("#toast")).to_have_text("“mail” was resumed.")
 
 
 async def test_the_page_of_a_job_says_how_it_has_ended(api, page):
@@ -298,6 +316,10 @@ async def test_the_page_of_a_job_says_how_it_has_ended(api, page):
         node.carry_out(end(*held))
         await expect(main).to_contain_text(text)
         await expect(main.get_by_role("link")).to_have_attribute("href", "#/tube?name=mail")
+    job = node.carry_out(PutJob("mail", b"")).job
+    await visit(page, f"job?id={job}", f"Job #{job}")
+    node.carry_out(DeleteJob(job))
+    await expect(main).to_contain_text("This job was deleted without a worker.")
     await page.reload()
     await expect(main).to_contain_text("This job has ended, or it never existed.")
 
@@ -318,6 +340,12 @@ async def test_a_list_that_is_cut_links_to_its_rest(api, page):
     await visit(page, "workers", "Workers")
     await main.get_by_role("link", name="and 3 more").click()
     await expect(main.locator("code")).to_have_text([f"shop.send_{n}" for n in range(1, 9)])
+    for number in range(7):
+        api.node.carry_out(PutJob(f"tube-{number}", b""))
+        api.node.carry_out(FailJob(*reserve(api.node, f"tube-{number}")))
+    await visit(page, "overview", "Overview")
+    await main.get_by_role("link", name="and 2 more").click()
+    await expect(main.get_by_role("link", name="tube-")).to_have_count(7)
 
 
 async def test_find_the_failed_task_and_its_data(api, page):

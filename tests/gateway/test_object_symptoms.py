@@ -178,7 +178,7 @@ async def test_a_pool_is_behind_from_the_time_at_which_a_task_became_free(api):
     text = 'pool "feeds" is 5m behind: no worker asks for its tasks'
     assert worst(api.node, 5 * MINUTE_MS)["pool_behind"].text == text
     await api.post("/v1/pools/feeds/work", {"session": await api.open("1d"), "limit": 0})
-    assert "take no more tasks" in worst(api.node, 5 * MINUTE_MS)["pool_behind"].text
+    assert "take no tasks" in worst(api.node, 5 * MINUTE_MS)["pool_behind"].text
 
 
 @pytest.mark.parametrize(("ttr_ms", "minutes"), [(MINUTE_MS, 30), (HOUR_MS - 1, 60)])

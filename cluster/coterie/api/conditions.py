@@ -133,7 +133,7 @@ class AffectedObject(msgspec.Struct, frozen=True):
 
 
 class WarningGroup(msgspec.Struct, frozen=True):
-    """The number of things of one `kind`, such as tube or node, with the same problem, and the five worst.
+    """The number of things of one `kind`, such as tube or node, with the same problem, and the worst ones, by default five.
 
     The reference page "Warnings and alerts" explains each `reason` and its values. Later versions may add reasons.
     `degrades`: it is unsafe to stop another node.

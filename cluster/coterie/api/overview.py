@@ -9,7 +9,7 @@ import msgspec
 
 from coterie.api.conditions import WarningGroup
 from coterie.api.schema.fields import Ms
-from coterie.api.schema.operations import PREFIX, Query, choice, parse_text, read
+from coterie.api.schema.operations import PREFIX, Query, choice, parse_text, read, switch
 
 
 class Warnings(msgspec.Struct, frozen=True):
@@ -81,7 +81,7 @@ OPERATIONS = (
     read(
         "GET /v1/warnings",
         Warnings,
-        query=(PREFIX,),
+        query=(PREFIX, switch("all", "describe up to 200 objects for each reason, instead of 5")),
         summary="List the tubes, schedules, locks and other objects that need attention.",
     ),
     read(

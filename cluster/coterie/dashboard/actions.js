@@ -71,6 +71,11 @@ function Confirmation({ id, action, missing }) {
     else
       action.effect(new Reader(reads.signal)).then(setEffect, (error) => setError(sentence(error.message)));
   }, []);
+  // The focus starts on Back, so that a second Enter does nothing that cannot be undone.
+  useLayoutEffect(() => {
+    const first = dialog.current?.querySelector(/** @type {"input"} */ ("input, .primary"));
+    if (effect && !action.isDangerous) first?.focus();
+  }, [effect]);
 
   /** @type {Send} */
   async function send(call, params, body) {

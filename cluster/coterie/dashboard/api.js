@@ -32,6 +32,8 @@ const FOR_PROGRAMS = /_not_found$|^(session_expired|not_reserved|job_reserved)$/
  */
 export function forPeople({ detail, code = "" }) {
   if (code === "stale_token") return "this grant has ended, and another one has begun; nothing was revoked";
+  // The page has its own labels for the fields of a request.
+  if (code === "bad_request") return detail.replace(/^[\w.]+: (?=["i])/, "");
   // A name can contain a semicolon too, and stands between quotes.
   return FOR_PROGRAMS.test(code) ? detail.replace(/; [^"]*$/, "") : detail;
 }
@@ -104,6 +106,8 @@ export function exactNumbers(_key, value, context) {
 export class Reader {
   /** Log position of the oldest response. */
   index = Infinity;
+  /** False if the node cannot serve. Its state, and the ages in it, are then from an earlier time. */
+  isCurrent = true;
 
   /** @param {AbortSignal} signal */
   constructor(signal) {
@@ -132,6 +136,7 @@ export class Reader {
 
   /**
    * Return one screen of a list. The node limits the work of a search, so this can take several requests.
+   * `last` is the last response. A prefix that the user may not read gives an empty list, and no response.
    * @template {keyof Api.Reads} P
    * @template T
    * @param {P} template
@@ -142,12 +147,18 @@ export class Reader {
     /** @type {T[]} */
     const rows = [];
     let after = params.after;
+    let last;
     for (let count = 0; count < SEARCH_REQUESTS_MAX; count++) {
-      const page = await this.get(template, { ...params, after, limit: PAGE_SIZE - rows.length });
-      rows.push(...rowsOf(page));
-      after = /** @type {{next?: string}} */ (page).next;
+      try {
+        last = await this.get(template, { ...params, after, limit: PAGE_SIZE - rows.length });
+      } catch (error) {
+        if (params.prefix && error instanceof Problem && error.status === 403) return { rows };
+        throw error;
+      }
+      rows.push(...rowsOf(last));
+      after = /** @type {{next?: string}} */ (last).next;
       if (!after || rows.length >= (params.search || params.state ? PAGE_SIZE : 1)) break;
     }
-    return { rows, next: after };
+    return { rows, next: after, last };
   }
 }

@@ -80,12 +80,18 @@ export function partOf({ kind, part, units }) {
  * @param {keyof typeof RIGHTS} collection
  * @param {string} name
  * @param {{session: string | null, token: number | null, revoked_ends_in_ms?: number | null}} holder
+ * @param {string} part The part of the object that is granted.
  */
-export function revokeGrant(collection, name, { session, token, revoked_ends_in_ms: endsInMs }) {
+export function revokeGrant(
+  collection,
+  name,
+  { session, token, revoked_ends_in_ms: endsInMs },
+  part = "this grant",
+) {
   if (!session || !token) return null;
   const action = revokeButton({
     label: "Revoke",
-    question: `Revoke this grant of “${name}”?`,
+    question: `Revoke ${part} of “${name}”?`,
     needs: [`admin ${RIGHTS[collection]}/${name}`],
     effect: async () => html`
       <p><strong>${names.get(session)}</strong> ${code(session)}, token ${token}</p>

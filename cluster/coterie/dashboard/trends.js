@@ -22,7 +22,7 @@ const NUMBER = {
 const STEPS = { ...NUMBER, isStepped: true };
 /** @type {Unit} */
 const DURATION = {
-  format: (ms) => (ms ? duration(ms) : "0"),
+  format: (ms) => (ms ? duration(ms) : "0s"),
   ticks: [1_000, 60_000, 3_600_000, 86_400_000].flatMap((unit) => [1, 2, 5, 10, 20].map((n) => n * unit)),
 };
 

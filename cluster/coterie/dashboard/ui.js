@@ -121,7 +121,7 @@ export function more(left = 0, target) {
   if (left <= 0) return null;
   const { name, query } = current();
   const text = `and ${number(left)} more`;
-  if (!target && query.all) return `${text}; a page shows at most ${number(ALL_MAX)}`;
+  if (!target && query.all) return `${text}, which do not fit on a page`;
   return html`<a href=${target ?? href(name, { ...query, all: true })}>${text}</a>`;
 }
 

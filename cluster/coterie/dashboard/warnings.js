@@ -6,19 +6,6 @@ import { badge, code, html, link, more, small } from "./ui.js";
 /** @import { ComponentChildren as Content } from "preact" */
 /** @typedef {[label: string, tone: import("./ui.js").Tone, text: Content]} Line */
 
-/** @type {Record<string, string | undefined>} The page that lists each kind. */
-const LISTS = {
-  tube: "tubes",
-  schedule: "schedules",
-  pool: "pools",
-  lock: "locks",
-  semaphore: "semaphores",
-  resource: "resources",
-  room: "rooms",
-  token: "tokens",
-  principal: "usage",
-};
-
 /** @param {Line[]} lines */
 export const attention = (lines) => html`
   <ul class="card attention" aria-label="Needs attention">
@@ -33,7 +20,8 @@ export function warningLines(group) {
   const { title, severity, count, worst } = group;
   /** @type {Content[]} */
   const texts = worst.map((one) => [linked(group, one), small(one.advice && withCommands(one.advice))]);
-  if (count > worst.length) texts.push(more(count - worst.length, href(LISTS[group.kind] ?? "cluster")));
+  if (count > worst.length)
+    texts.push(more(count - worst.length, group.kind === "principal" ? href("usage") : undefined));
   return texts.map((text) => [title, severity === "critical" ? "bad" : "warning", text]);
 }
 
@@ -61,7 +49,7 @@ function pageOf({ kind, reason }, name) {
   if (["tube", "schedule", "pool", "lock", "resource", "room"].includes(kind))
     return [kind, { name, state: reason === "jobs_failed" ? "failed" : null }];
   if (kind === "semaphore") return ["semaphores", { search: name }];
-  return [LISTS[kind] ?? "cluster", {}];
+  return [{ token: "tokens", principal: "usage" }[kind] ?? "cluster", {}];
 }
 
 /** @param {string} advice */

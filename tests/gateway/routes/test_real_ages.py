@@ -33,6 +33,7 @@ async def test_ages_include_outages(api, restarts):
     await api.post("/v1/fifos/x/tickets", {})
     node.carry_out(PutJob("x", b""))
     node.carry_out(ReserveJobs(("x",)))
+    node.carry_out(PutJob("x", b""))
     for _ in range(2):
         node.advance(1_000)
         node.pass_without_leader(300_000)
@@ -51,6 +52,7 @@ async def test_ages_include_outages(api, restarts):
         (await get("fifos/x"))["tickets"][0]["age_ms"],
         (await get("jobs/1"))["reserved_for_ms"],
         (await get("jobs/1"))["age_ms"],
+        (await get("tubes/x"))["oldest_ready_ms"],
         (await get(f"sessions/{session}"))["renewed_ms_ago"],
         *(one["held_for_ms"] for one in (await get("workers"))["activities"]),
     } == {602_000}

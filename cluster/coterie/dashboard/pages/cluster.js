@@ -37,7 +37,8 @@ export async function cluster(reader) {
         Version: (node) => node.version || null,
         Lag: (node) => (node.lag_ms == null ? null : duration(node.lag_ms)),
         "Resident memory": ({ memory }) => (memory === null ? null : meter(memory, percent(memory))),
-        Actions: (node) => node.state === "follower" && node.member === "voter" && transfer(node.id),
+        Actions: (node) =>
+          view.ready && node.state === "follower" && node.member === "voter" && transfer(node.id),
       }),
       hint("To add, remove or replace a node, use ", code("coterie members")),
     ),

@@ -11,7 +11,7 @@ const REQUESTS_MAX = 40;
 
 /** @type {Record<string, string | undefined>} By the event that removes a job. */
 const ENDS = {
-  deleted: "This job is done.",
+  deleted: "This job was deleted without a worker.",
   cancelled: "This job was cancelled.",
   purged: "This job was purged.",
 };
@@ -21,6 +21,9 @@ const ENDS = {
  * @type {{id: string, job: Api.JobView, index: number, end?: string} | null}
  */
 let seen = null;
+
+export const keepHint = () =>
+  hint("A job stays after its end only if it or its tube has the setting ", code("keep"), ".");
 
 /**
  * Return a job, or null if the cluster does not have it.
@@ -45,15 +48,14 @@ export async function readJob(reader, id) {
  */
 export async function endedJob(reader, id) {
   const known = seen?.id === id ? seen : null;
-  const why = hint("A job stays after its end only if it or its tube has the setting ", code("keep"), ".");
   if (!known) {
     const title = heading(`Job #${id}`, link("Show all tubes", "tubes", {}));
-    return [title, empty("This job has ended, or it never existed."), why];
+    return [title, empty("This job has ended, or it never existed."), keepHint()];
   }
   const { job, name, tube } = known.job;
   known.end ??= await endOf(reader, known.job, known.index);
   const subtitle = [name ? [code(name), " in tube "] : "In tube ", link(tube, "tube", { name: tube })];
-  return [heading(`Job #${job}`, subtitle), empty(known.end), why];
+  return [heading(`Job #${job}`, subtitle), empty(known.end), keepHint()];
 }
 
 /**
@@ -66,7 +68,8 @@ async function endOf(reader, { job, tube }, after) {
   for (let count = 0; count < REQUESTS_MAX; count++) {
     const page = await reader.get("/v1/events", { path: `/tubes/${tube}`, after, limit: EVENTS_PER_REQUEST });
     const end = page.events.find((event) => event.job === job && ENDS[event.what]);
-    if (end) return String(ENDS[end.what]);
+    // A worker finishes its job by deleting it under its token.
+    if (end) return end.what === "deleted" && end.token ? "This job is done." : String(ENDS[end.what]);
     if (!page.more) break;
     after = page.next;
   }

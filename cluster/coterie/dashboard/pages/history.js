@@ -1,6 +1,5 @@
 // The history of locks: which session held one at which time.
 
-import { PAGE_SIZE } from "../api.js";
 import { ZONE, duration, time } from "../format.js";
 import { may } from "../rights.js";
 import { changed } from "../route.js";
@@ -21,19 +20,27 @@ const ENDS = {
 export async function history(reader, { name, at, after }) {
   const atMs = Date.parse(at ?? "");
   const period = atMs >= 0 ? { since: atMs / 1_000, until: (atMs + MINUTE_MS - 1) / 1_000 } : {};
-  const params = { ...period, after, limit: PAGE_SIZE };
+  const params = { ...period, after };
   // A name that has no history of its own can be the start of other names.
   const isExact =
-    name && (await reader.get("/v1/locks/{name}/history", { name, limit: 1 })).grants.length > 0;
-  const { grants, complete, more_held, next } = await (isExact
-    ? reader.get("/v1/locks/{name}/history", { ...params, name })
-    : reader.get("/v1/lock-history", { ...params, prefix: name }));
+    name &&
+    may(`read locks/${name}`) &&
+    (await reader.get("/v1/locks/{name}/history", { name, limit: 1 })).grants.length > 0;
+  const grantsOf = (/** @type {Api.LockHistory} */ page) => page.grants;
+  const {
+    rows: grants,
+    next,
+    last,
+  } = await (isExact
+    ? reader.list("/v1/locks/{name}/history", { ...params, name }, grantsOf)
+    : reader.list("/v1/lock-history", { ...params, prefix: name }, grantsOf));
   return [
     heading("Lock history", `Holders of ${isExact ? name : name ? `${name}…` : "all locks"}, newest first.`, [
       filter("name", "Name of a lock"),
       html`<label>Held at ${filter("at", "Held at", "datetime-local")}</label>`,
     ]),
-    more_held && notice("info", "Too many locks are held to include all current holders. Enter a name."),
+    last?.more_held &&
+      notice("info", "Too many locks are held to include all current holders. Enter a name."),
     timeline(grants, isExact ? "session" : "name"),
     table(grants, (grant) => grant.token, {
       Lock: ({ name, mode }) => [
@@ -52,7 +59,7 @@ export async function history(reader, { name, at, after }) {
         `This node has no record of ${name || at ? "such a" : "any"} grant${may("read locks") ? "" : " that you may read"}.`,
       ),
     pager(next),
-    hint(coverage(complete), ` Times are in ${ZONE}.`),
+    hint(last && coverage(last.complete), ` Times are in ${ZONE}.`),
   ];
 }
 

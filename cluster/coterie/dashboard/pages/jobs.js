@@ -38,7 +38,7 @@ import {
   table,
   tabs,
 } from "../ui.js";
-import { endedJob, readJob } from "./ended.js";
+import { endedJob, keepHint, readJob } from "./ended.js";
 
 /** @import { Send } from "../actions.js" */
 /** @import { Reader } from "../api.js" */
@@ -73,7 +73,8 @@ export const TONES = /** @type {const} */ ({
 
 /** @type {Page} */
 export async function tubes(reader, { prefix, after }) {
-  const { tubes, totals, next } = await reader.get("/v1/tubes", { prefix, after, limit: PAGE_SIZE });
+  const { rows: tubes, next, last } = await reader.list("/v1/tubes", { prefix, after }, (page) => page.tubes);
+  const totals = last?.totals;
   const jobsIn = (/** @type {(typeof STATES)[number]} */ state) => (/** @type {Api.TubeView} */ row) =>
     row[state] ? link(amount(row[state], TONES[state]), "tube", { name: row.tube, state }) : amount(0);
   return [
@@ -241,6 +242,7 @@ async function list(reader, selector, after) {
     }) ??
       (!next && empty(`No ${after ? "more " : ""}${describe(selector)}.`)),
     !search?.isRunning && pager(next),
+    hasEnded({ state: selector.state ?? "" }) && keepHint(),
   ];
 }
 
@@ -293,12 +295,13 @@ export async function job(reader, { id = "", after }) {
         hasFailed && retryAll({ tube, ...group, state: FAILURE_STATES }, "Retry all of this kind"),
       ],
     ),
+    job.state === "failed" && !error && notice("info", "It was given up without an error, as by “Fail job”."),
     job.suspect && notice("warning", `This job is a suspect. ${SUSPECTS}`),
     job.cancel_requested &&
       notice("warning", waitsForParts(job) ? STOPPING_PARTS : `The worker is asked to stop. ${STOPPING}`),
     facts({
       State: stateOf(job),
-      Attempts: [job.attempts, small(`${job.failures} failed, ${job.timeouts} timed out`)],
+      Attempts: [job.attempts, small(endsOf(job))],
       Age: [duration(job.age_ms), small(`put ${time(job.created_at_ms)}`)],
       Due: time(job.due_at_ms),
       ...(job.principal && { Principal: job.principal }),
@@ -313,6 +316,21 @@ export async function job(reader, { id = "", after }) {
     job.result != null && section("Result", html`<pre class="card">${payload(job.result, 2)}</pre>`),
     section("Body", html`<pre class="card">${payload(job.body, 2)}</pre>`),
   ];
+}
+
+/**
+ * Return how the earlier attempts of a job have ended.
+ * @param {Api.JobView} job
+ */
+function endsOf({ failures, timeouts, releases }) {
+  // An attempt that reports an error is released too.
+  const postponed = releases - (failures - timeouts);
+  return [
+    failures && `${number(failures)} failed${timeouts ? ` (${number(timeouts)} by the TTR)` : ""}`,
+    postponed > 0 && `${failures ? "at least " : ""}${number(postponed)} postponed or interrupted`,
+  ]
+    .filter(Boolean)
+    .join(", ");
 }
 
 /**
@@ -490,7 +508,7 @@ const pause = (tube, isPaused) =>
         { tube },
         { for: fields.get("for") },
       );
-      return `“${tube}” is paused for ${exact(resumes_in_ms)}.`;
+      return `“${tube}” is ${resumes_in_ms ? `paused for ${exact(resumes_in_ms)}` : "not paused"}.`;
     },
   });
 

@@ -4,7 +4,6 @@ import { sessionLink } from "../sessions.js";
 import { count } from "../format.js";
 import { may } from "../rights.js";
 import { href } from "../route.js";
-import { whyNotReady } from "../status.js";
 import { allTrends } from "../trends.js";
 import { heading, hint, link, more } from "../ui.js";
 import { attention, warningLines } from "../warnings.js";
@@ -15,12 +14,11 @@ const DEADLOCKS_MAX = 3;
 const LIST = new Intl.ListFormat("en");
 
 /** @type {import("../route.js").Page} */
-export async function overview(reader) {
-  const [{ warnings, incomplete, restricted }, cycles, cluster, isOutdated, trends] = await Promise.all([
-    reader.get("/v1/warnings"),
+export async function overview(reader, { all }) {
+  const [{ warnings, incomplete, restricted }, cycles, cluster, trends] = await Promise.all([
+    reader.get("/v1/warnings", { all }),
     may("read sessions") ? reader.get("/v1/deadlocks") : null,
     may("read cluster") ? reader.get("/v1/cluster") : null,
-    whyNotReady(reader),
     allTrends(reader),
   ]);
   const problems = [
@@ -29,7 +27,7 @@ export async function overview(reader) {
     ...warnings.flatMap(warningLines),
   ];
   const unchecked = [
-    !!isOutdated && "recent changes (this node cannot serve)",
+    !reader.isCurrent && "recent changes (this node cannot serve)",
     !cluster && "the nodes",
     !cycles ? "deadlocks" : !cycles.complete && "some sessions",
     ...incomplete.map((kind) => `${kind} after the first 5,000`),

@@ -46,7 +46,7 @@ const isRecord = ({ pool, task_count, free_count }, workers) =>
 
 /** @type {Page} */
 export async function pools(reader, { prefix, after }) {
-  const { pools: all, next } = await reader.get("/v1/pools", { prefix, after, limit: PAGE_SIZE });
+  const { rows: all, next } = await reader.list("/v1/pools", { prefix, after }, (page) => page.pools);
   const records = all.filter((one) => isRecord(one, one.session_count));
   const pools = all.filter((one) => !records.includes(one));
   return [
@@ -152,7 +152,7 @@ const tasks = (pool, views) =>
     "Last error": ({ last_error: error }) => error && [relative(error.at_ms), errorLine(error)],
     Actions: ({ id, state, holder, token, revoked_ends_in_ms }) => [
       (state === "failed" || state === "delayed") && retry(pool, id),
-      revokeGrant("pools", pool, { session: holder, token, revoked_ends_in_ms }),
+      revokeGrant("pools", pool, { session: holder, token, revoked_ends_in_ms }, `the task “${id}”`),
     ],
   });
 

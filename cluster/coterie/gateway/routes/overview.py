@@ -9,6 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from coterie.api.conditions import WORST_MAX
 from coterie.api.overview import (
     OPERATIONS,
     RIGHTS,
@@ -30,6 +31,7 @@ from coterie.machine.primitives.jobs.tubes import Tube
 from coterie.machine.primitives.tasks.pools import TaskPool
 
 ACTIVITIES_MAX: Final = 1_000
+DESCRIBED_MAX: Final = 200
 
 
 def _names(names: Sorted, request: ParsedRequest, right: str) -> list[str]:
@@ -57,7 +59,8 @@ def show_warnings(context: ReadContext, request: ParsedRequest) -> Warnings:
         lambda right: readable_prefixes(request.principal, right, request.query["prefix"]),
     )
     may_read_all = all(request.principal.may("read", right, "") for right in SEARCHED_RIGHTS)
-    return replace(described(reading, found), restricted=not may_read_all)
+    most = DESCRIBED_MAX if request.query["all"] else WORST_MAX
+    return replace(described(reading, found, most), restricted=not may_read_all)
 
 
 def show_workers(context: ReadContext, request: ParsedRequest) -> Workers:
