@@ -405,7 +405,8 @@ def test_checks_predict_refusals(number: int, seed: int) -> None:
         outcome = next(a.outcome for a in answers if a.request.seq == request.seq)
         if check is not None and not isinstance(outcome, (Void, Withdrawn)):
             # Outside of an atomic batch, these commands can succeed partly.
-            is_whole = getattr(outcome, "cancelled", True) and not getattr(outcome, "refused", ())
+            is_cancelled = getattr(outcome, "cancelled", True) or outcome.cancel_requested
+            is_whole = is_cancelled and not getattr(outcome, "refused", ())
             if foretold is None:
                 assert is_whole, (command, outcome)
                 assert not isinstance(outcome, (Refusal, Queued)), (command, outcome)

@@ -15,7 +15,7 @@ from coterie.api.rooms import JoinRoom
 from coterie.api.schema.base import Command, Refusal
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.tasks import Work, Worked
-from coterie.api.tickets import ClaimTicket
+from coterie.api.tickets import ClaimTicket, TicketClaimed
 from coterie.machine import explain as module
 from coterie.machine.explain import Edge, Explanation, WaitCycle, explain
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
@@ -254,6 +254,9 @@ def test_a_prediction_equals_the_outcome(number: int, seed: int) -> None:
             assert answer.position == want.position > 1
         elif kind == "task" and isinstance(answer, Worked):
             assert not answer.tasks
+        elif isinstance(answer, TicketClaimed) and machine.sessions.get(session).sweep_ms:
+            # As in ticketd, its next claim returns the ticket that it has, and no further one.
+            assert answer.token in machine.sessions.get(session).owned.values()
         else:
             assert answer == want.refusal
             assert want.position == getattr(answer, "position", want.position)

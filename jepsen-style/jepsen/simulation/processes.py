@@ -59,7 +59,13 @@ def deterministic(world: World) -> Iterator[None]:
             "os.urandom": rng.randbytes,
             "secrets.token_bytes": lambda size=32: rng.randbytes(size),
             "coterie.client.rpc.backoff.random": SimpleNamespace(Random=lambda: rng),
-            "coterie.client.rpc.connection.shuffled": lambda urls: rng.sample([*urls], len(urls)),
+            **dict.fromkeys(
+                (
+                    f"coterie.client.rpc.{module}.shuffled"
+                    for module in ("connection", "resolved_endpoints")
+                ),
+                lambda urls: rng.sample(order := [*urls], len(order)),
+            ),
             "coterie.client.rpc.connection.process_slots": _slots_of_running_process,
             "socket.gethostname": lambda: "host",
             "sys.argv": ["program"],
