@@ -2491,13 +2491,15 @@ func (o ListDeadlocks) Request() (Request, *Deadlocks) {
 type ListWarnings struct {
 	// only names with this prefix
 	Prefix string `json:"-"`
+	// describe up to 200 objects for each reason, instead of 5
+	All bool `json:"-"`
 	// linearizable: reflects every acknowledged write; stale: the state of this node
 	Consistency string `json:"-"`
 }
 
 // Request implements [Operation].
 func (o ListWarnings) Request() (Request, *Warnings) {
-	return Request{Method: "GET", Path: "/v1/warnings", Operation: "listWarnings"}.with(param{"prefix", o.Prefix}, param{"consistency", o.Consistency}), new(Warnings)
+	return Request{Method: "GET", Path: "/v1/warnings", Operation: "listWarnings"}.with(param{"prefix", o.Prefix}, param{"all", o.All}, param{"consistency", o.Consistency}), new(Warnings)
 }
 
 // ListWorkers is the operation GET /v1/workers. List the workers of tubes and pools, with their jobs
@@ -5270,7 +5272,7 @@ type WantedLock struct {
 }
 
 // WarningGroup is a schema of the API. The number of things of one `kind`, such as tube or node, with
-// the same problem, and the five worst.
+// the same problem, and the worst ones, by default five.
 //
 // The reference page "Warnings and alerts" explains each `reason` and its values. Later versions may
 // add reasons. `degrades`: it is unsafe to stop another node.
