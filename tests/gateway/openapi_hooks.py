@@ -39,6 +39,7 @@ BEYOND_SCHEMAS = re.compile(
     "|bytes as JSON; at most|nests deeper than|contains a number of more than 64 bits"
     "|contains a number that JSON does not support"
     "|is the tube of the job; use another one"  # schemas cannot compare path and body
+    "|is a part of the limit"  # nor two fields
     "|is not UTF-8"  # unpaired surrogates
     "|invalid CBOR: tags are not allowed"  # integers of more than 64 bits
     "|expected int.*, got float"  # 1.0 is a valid integer in JSON Schema
