@@ -13,7 +13,7 @@ import time
 from collections import Counter, defaultdict
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from itertools import pairwise
+from itertools import islice, pairwise
 from pathlib import Path
 
 import pytest
@@ -225,7 +225,11 @@ def test_short_jobs_are_done_and_few_run_twice(
             nemesis.strike()
             if count % SIGNALS_PER_LEADER == SIGNALS_PER_LEADER // 2:
                 nemesis.replace_leader()
-        until(lambda: nemesis.restart() or not unfinished())
+        try:
+            until(lambda: nemesis.restart() or not unfinished())
+        except AssertionError as error:
+            error.add_note(f"{tube.show()}\n{[*islice(tube.jobs(), 5)]}\n{nemesis.sent}")
+            raise
         for worker in nemesis.workers:
             worker.terminate()
         until(lambda: not project.processes())
