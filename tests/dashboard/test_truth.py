@@ -1,4 +1,4 @@
-"""Situations in which a page could say something false, or leave the user without a next step. In Chromium."""
+"""Situations in which a page could be wrong, or leave the user without a next step. In Chromium."""
 
 from __future__ import annotations
 

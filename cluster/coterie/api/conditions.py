@@ -20,7 +20,7 @@ _MINUTE_MS: Final = 60_000
 _HOUR_MS: Final = 60 * _MINUTE_MS
 
 LONG_RUN_MS: Final = 30 * _MINUTE_MS
-"""A job or a cron job that keeps its tube, schedule or lock from making progress is normal until it has taken this long."""
+"""A long job can hold up its tube or its schedule, and a cron job its lock. That is normal until it has taken this long."""
 
 Severity: TypeAlias = Literal["warning", "critical"]
 

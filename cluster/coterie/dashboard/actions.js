@@ -71,7 +71,7 @@ function Confirmation({ id, action, missing }) {
     else
       action.effect(new Reader(reads.signal)).then(setEffect, (error) => setError(sentence(error.message)));
   }, []);
-  // The focus starts on Back, so that a second Enter does nothing that cannot be undone.
+  // If the action cannot be undone, the focus stays on Back, so that a second Enter does not confirm it.
   useLayoutEffect(() => {
     const first = dialog.current?.querySelector(/** @type {"input"} */ ("input, .primary"));
     if (effect && !action.isDangerous) first?.focus();

@@ -32,7 +32,7 @@ const FOR_PROGRAMS = /_not_found$|^(session_expired|not_reserved|job_reserved)$/
  */
 export function forPeople({ detail, code = "" }) {
   if (code === "stale_token") return "this grant has ended, and another one has begun; nothing was revoked";
-  // The page has its own labels for the fields of a request.
+  // In `for: "1 hour" is not a duration` or `id: invalid job id`, the field is not the label that the user sees.
   if (code === "bad_request") return detail.replace(/^[\w.]+: (?=["i])/, "");
   // A name can contain a semicolon too, and stands between quotes.
   return FOR_PROGRAMS.test(code) ? detail.replace(/; [^"]*$/, "") : detail;

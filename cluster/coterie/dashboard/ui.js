@@ -1,10 +1,10 @@
 // The parts that pages are made of. They are plain functions, so that TypeScript checks their arguments.
 
-import { may } from "./rights.js";
 import htm from "htm";
 import { h } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 import { NONE, number, relative, shorten, time } from "./format.js";
+import { may } from "./rights.js";
 import { changed, current, href } from "./route.js";
 
 /** @import { ComponentChildren as Content } from "preact" */

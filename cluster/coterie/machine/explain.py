@@ -268,7 +268,7 @@ def _with_nested(core: Core, id: str) -> Iterator[tuple[str, QueueEntry]]:
     for session in islice(sessions, _NESTED_MAX):
         yield from ((session.id, entry) for entry in _entries(session))
         inner = islice(core.sessions.nested.get(session.id, {}).values(), _NESTED_MAX)
-        # Otherwise, any client could make the session of another principal look deadlocked.
+        # A client can name any session as its outer one, and must not make that of another principal look deadlocked.
         sessions += (one for one in inner if one.principal == session.principal)
 
 

@@ -22,6 +22,12 @@ const ENDS = {
  */
 let seen = null;
 
+/** @param {Api.JobView} job */
+export const nameAndTube = ({ name, tube }) => [
+  name ? [code(name), " in tube "] : "In tube ",
+  link(tube, "tube", { name: tube }),
+];
+
 export const keepHint = () =>
   hint("A job stays after its end only if it or its tube has the setting ", code("keep"), ".");
 
@@ -52,10 +58,8 @@ export async function endedJob(reader, id) {
     const title = heading(`Job #${id}`, link("Show all tubes", "tubes", {}));
     return [title, empty("This job has ended, or it never existed."), keepHint()];
   }
-  const { job, name, tube } = known.job;
   known.end ??= await endOf(reader, known.job, known.index);
-  const subtitle = [name ? [code(name), " in tube "] : "In tube ", link(tube, "tube", { name: tube })];
-  return [heading(`Job #${job}`, subtitle), empty(known.end), keepHint()];
+  return [heading(`Job #${known.job.job}`, nameAndTube(known.job)), empty(known.end), keepHint()];
 }
 
 /**

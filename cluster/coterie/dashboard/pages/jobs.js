@@ -38,7 +38,7 @@ import {
   table,
   tabs,
 } from "../ui.js";
-import { endedJob, keepHint, readJob } from "./ended.js";
+import { endedJob, keepHint, nameAndTube, readJob } from "./ended.js";
 
 /** @import { Send } from "../actions.js" */
 /** @import { Reader } from "../api.js" */
@@ -285,11 +285,7 @@ export async function job(reader, { id = "", after }) {
   return [
     heading(
       `Job #${job.job}`,
-      [
-        job.name ? [code(job.name), " in tube "] : "In tube ",
-        link(tube, "tube", { name: tube }),
-        hasFailed && [" · ", listGroup("Jobs with the same name and error", tube, group)],
-      ],
+      [nameAndTube(job), hasFailed && [" · ", listGroup("Jobs with the same name and error", tube, group)]],
       [
         actionsOf(job),
         hasFailed && retryAll({ tube, ...group, state: FAILURE_STATES }, "Retry all of this kind"),

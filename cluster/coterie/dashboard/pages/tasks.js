@@ -71,7 +71,9 @@ export async function pools(reader, { prefix, after }) {
 
 /** @type {Page} */
 export async function pool(reader, { name = "", state, after }) {
-  const view = await reader.get("/v1/pools/{pool}", { pool: name, after, limit: PAGE_SIZE });
+  const params = { pool: name, state, after };
+  const { rows, next, last } = await reader.list("/v1/pools/{pool}", params, (page) => page.tasks);
+  const view = /** @type {Api.PoolView} */ (last);
   const { task_count, failed_count, failing, sessions } = view;
   if (isRecord(view, sessions.length))
     return [
@@ -79,12 +81,9 @@ export async function pool(reader, { name = "", state, after }) {
         name,
         "Deployments have removed these. This record keeps old workers from creating them again.",
       ),
-      table(view.tasks, (task) => task.id, { "Removed by a deployment": (task) => task.id }),
-      pager(view.next),
+      table(rows, (task) => task.id, { "Removed by a deployment": (task) => task.id }),
+      pager(next),
     ];
-  const { rows, next } = state
-    ? await reader.list("/v1/pools/{pool}", { pool: name, state, after }, (page) => page.tasks)
-    : { rows: view.tasks, next: view.next };
   return [
     heading(
       name,
