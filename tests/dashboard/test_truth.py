@@ -115,7 +115,7 @@ async def test_a_team_is_not_told_that_there_is_nothing(make_api, page):
             await visit(page, address, heading)
             await expect(main).to_contain_text(re.compile("that you may (not )?read"))
         elif address != "usage":
-            await visit(page, address.format_map(shop.sessions), re.compile("No access|Job #1"))
+            await visit(page, address.format_map(shop.sessions), "No access")
             await expect(main).not_to_contain_text("ada@example.com")
     for address in ("tubes", "schedules", "pools", "rooms", "fifos", "history"):
         await visit(
@@ -144,6 +144,15 @@ async def test_a_team_sees_its_pending_revocations(make_api, page):
         await act(main, "Revoke", "Revoked")
         await expect(main).to_contain_text("Revoked. Waiting for the client to stop, at most 15m.")
         await expect(main.locator("a[href^='#/session']")).to_have_count(0)
+
+
+async def test_a_team_sees_how_its_job_has_ended(make_api, page):
+    api, root = await as_root(make_api)
+    api.node.carry_out(PutJob("team-a/mail", b""))
+    await page.goto(f"{url_of(api)}#/job?id=1")
+    await sign_in(page, (await client(root, "bob", TEAM)).token)
+    await act(page.get_by_role("main"), "Cancel job", "was cancelled")
+    await expect(page.get_by_role("main")).to_contain_text("This job was cancelled.")
 
 
 async def test_work_that_stands_still_is_not_all_clear(api, page):
@@ -374,3 +383,17 @@ async def test_errors_and_advice_are_for_people(api, page):
     await expect(page.locator(".empty")).to_have_text(re.compile(r"what it held is freed\.$"))
     await visit(page, "tokens", "Tokens")
     await expect(page.get_by_role("main")).to_contain_text("coterie serve --access on")
+
+
+async def test_a_delayed_job_after_a_time_without_a_leader(api, page):
+    node = api.node
+    node.carry_out(PutJob("mail", b"", delay_ms=10 * MINUTE_MS))
+    node.carry_out(PutJob("mail", b"", at_ms=node.wall_ms() + 30 * MINUTE_MS))
+    node.advance(MINUTE_MS)
+    node.pass_without_leader(20 * MINUTE_MS)
+    await page.clock.set_fixed_time(node.wall_ms() / 1_000)
+    await page.goto(f"{url_of(api)}#/tube?name=mail")
+    # A delay has stood still, and a date has not.
+    for job in ("#1", "#2"):
+        await expect(row(page, job)).to_contain_text("ready in 9m")
+        await expect(row(page, job)).to_contain_text("planned for")

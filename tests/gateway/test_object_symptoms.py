@@ -15,6 +15,7 @@ from coterie.api.failures import Failure
 from coterie.api.jobs import DeleteJob, FailJob, PutJob, ReleaseJob, ReserveJobs
 from coterie.api.locks import AcquireLock, ReleaseLock
 from coterie.api.rooms import JoinRoom, SetRoom
+from coterie.api.schema.levels import RaiseLevel
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.sessions import CloseSession, OpenSession
 from coterie.api.tickets import ClaimTicket, IssuePermanentTicket, IssueTicket
@@ -179,6 +180,16 @@ async def test_a_pool_is_behind_from_the_time_at_which_a_task_became_free(api):
     assert worst(api.node, 5 * MINUTE_MS)["pool_behind"].text == text
     await api.post("/v1/pools/feeds/work", {"session": await api.open("1d"), "limit": 0})
     assert "take no tasks" in worst(api.node, 5 * MINUTE_MS)["pool_behind"].text
+
+
+async def test_a_task_that_was_free_before_the_upgrade_counts_from_then(api):
+    api.node.machine.level = 1
+    await api.call("PUT", "/v1/pools/feeds/tasks", {"tasks": [{"id": "a", "permanent": True}]})
+    api.node.advance(HOUR_MS)
+    api.node.carry_out(RaiseLevel(2, "0"))
+    await api.open()
+    assert worst(api.node, 4 * MINUTE_MS) == {}
+    assert worst(api.node, 5 * MINUTE_MS)["pool_behind"].value == 5 * MINUTE_MS
 
 
 @pytest.mark.parametrize(("ttr_ms", "minutes"), [(MINUTE_MS, 30), (HOUR_MS - 1, 60)])

@@ -235,7 +235,7 @@ async function list(reader, selector, after) {
         job.name && html`<div>${shorten(job.name, 60)}</div>`,
         argumentsOf(job, selector.search),
       ],
-      Age: (job) => [duration(job.age_ms), small(`due ${time(job.due_at_ms)}`)],
+      Age: (job) => [duration(job.age_ms), small(`planned for ${time(job.due_at_ms)}`)],
       Attempts: (job) => amount(job.attempts),
       "Last error": lastErrorOf,
       Actions: actionsOf,
@@ -299,7 +299,7 @@ export async function job(reader, { id = "", after }) {
       State: stateOf(job),
       Attempts: [job.attempts, small(endsOf(job))],
       Age: [duration(job.age_ms), small(`put ${time(job.created_at_ms)}`)],
-      Due: time(job.due_at_ms),
+      "Planned for": time(job.due_at_ms),
       ...(job.principal && { Principal: job.principal }),
       Priority: job.priority,
       "Time to run": exact(job.ttr_ms),
@@ -385,6 +385,7 @@ const stateOf = ({
   worker,
   time_left_ms,
   reserved_for_ms,
+  at_ms,
   blocked_by,
   parts,
   parent,
@@ -402,12 +403,17 @@ const stateOf = ({
       state === "failed" ? ", which has its key" : " of its group",
     ],
   ),
-  small(
-    reserved_for_ms != null
-      ? `for ${duration(reserved_for_ms)}`
-      : time_left_ms && `${hasEnded({ state }) ? "kept for another" : "ready in"} ${duration(time_left_ms)}`,
-  ),
+  small(timeInState({ state, reserved_for_ms, time_left_ms, at_ms })),
 ];
+
+/** @param {Pick<Api.JobView, "state" | "reserved_for_ms" | "time_left_ms" | "at_ms">} job */
+function timeInState({ state, reserved_for_ms, time_left_ms, at_ms }) {
+  if (reserved_for_ms != null) return `for ${duration(reserved_for_ms)}`;
+  if (!time_left_ms) return null;
+  if (hasEnded({ state })) return `kept for another ${duration(time_left_ms)}`;
+  // After a time without a leader, the date of a job comes before the end of its delay.
+  return `ready in ${duration(Math.min(time_left_ms, (at_ms ?? Infinity) - Date.now()))}`;
+}
 
 /** @param {{state: string}} job */
 const hasEnded = (job) => ["done", "cancelled"].includes(job.state);

@@ -520,7 +520,7 @@ def _is_text(body: bytes) -> bool:
 
 def _inspected(job: JobView, wall_ms: int) -> dict[str, Any]:
     """Return a job for InspectN; its delay is relative to now, and may be negative."""
-    # The wall time is that of the last entry, and the age leaves out the time without a leader.
+    # The wall time is that of the last entry, which is old in an idle cluster. The age of the job continues.
     now_ms = max(wall_ms, job.created_at_ms + job.age_ms)
     due_in_ms = job.time_left_ms or min(0, job.due_at_ms - now_ms)
     return {

@@ -28,6 +28,11 @@ class Outages:
     def __init__(self) -> None:
         self.leads: list[tuple[int, int]] = []
 
+    @property
+    def start_ms(self) -> int | None:
+        """The cluster time at which the record begins; None below level 2."""
+        return self.leads[0][0] if self.leads else None
+
     def note(self, now_ms: int, wall_ms: int) -> None:
         """Compare the two times of an entry."""
         leads = self.leads
