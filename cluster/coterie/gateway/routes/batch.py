@@ -9,6 +9,7 @@ with this name, as that of a job has. `call` can also be an operation id, such a
 from __future__ import annotations
 
 from collections.abc import Iterable
+from inspect import unwrap
 from typing import Any, Final, cast, get_args, get_type_hints
 
 import msgspec
@@ -192,7 +193,8 @@ def is_allowed(route: Route) -> bool:
 
 
 def _commands_of(route: Write) -> tuple[type[Command], ...]:
-    kind = get_type_hints(route.command)["return"]
+    # From Python 3.14 on, `wraps` does not copy an annotation that was set later, as by `command_maker`.
+    kind = get_type_hints(unwrap(route.command))["return"]
     return get_args(kind) or (kind,)
 
 
