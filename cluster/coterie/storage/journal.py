@@ -52,7 +52,7 @@ SEGMENT_BYTES: Final = 4 << 20
 COMMAND_BYTES_MAX: Final = 1 << 30
 ENTRY_OVERHEAD_BYTES: Final = 25
 """Size of an entry's record without its command."""
-_ENTRY_OBJECTS_BYTES: Final = 160
+_ENTRY_OBJECTS_BYTES: Final = 168
 """What an entry needs in memory beyond the size of its record: a tuple, two numbers and a header."""
 
 _START_MAGIC: Final = b"COTERIEJ"
