@@ -17,7 +17,7 @@ spec:
   containers:
     - name: reader
       # Use the image of your nodes.
-      image: coterie:0.7.0.dev0
+      image: coterie:0.7.0
       imagePullPolicy: IfNotPresent
       command: ["sleep", "infinity"]
       env:

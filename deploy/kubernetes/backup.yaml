@@ -30,7 +30,7 @@ spec:
               type: RuntimeDefault
           containers:
             - name: backup
-              image: coterie:0.7.0.dev0
+              image: coterie:0.7.0
               imagePullPolicy: IfNotPresent
               args: ["backup", "--keep", "24", "/backups"]
               env:

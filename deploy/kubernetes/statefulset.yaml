@@ -49,7 +49,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: coterie
-          image: coterie:0.7.0.dev0
+          image: coterie:0.7.0
           imagePullPolicy: IfNotPresent
           args: ["serve"]
           env:

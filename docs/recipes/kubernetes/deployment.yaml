@@ -14,7 +14,7 @@ spec:
         - name: election
           # This makes it a sidecar: it starts before the application, and stops after it.
           restartPolicy: Always
-          image: coterie:0.7.0.dev0
+          image: coterie:0.7.0
           command: [python, sidecar.py]
           workingDir: /election
           env:
