@@ -38,6 +38,7 @@ class Objects:
         await self._tickets()
         await self._queues()
         await self._jobs()
+        await self._flows()
         await self._schedules()
         await self._tasks()
         await self._beanstalkd()
@@ -155,6 +156,36 @@ class Objects:
             call = f"POST /v1/tubes/{self._prefix}-backlog/jobs"
             puts = [{"call": call, "body": n, "key": str(n)} for n in range(start, start + 250)]
             await self._ask("POST /v1/batch", {"commands": puts})
+
+    async def _flows(self) -> None:
+        """Leave a flow that runs, one that has failed, and one whose worker still adds its parts."""
+
+        async def reserve(tube: str) -> tuple[str, int]:
+            [job] = (await self._as("holder", f"POST /v1/tubes/@-{tube}/reserve"))["jobs"]
+            return f"/v1/jobs/{job['job']}", job["token"]
+
+        async def end(held: tuple[str, int], verb: str, **body: object) -> None:
+            await self._ask(f"POST {held[0]}/{verb}", {"token": held[1], **body})
+
+        async def put(name: str, *steps: list[str], **options: object) -> tuple[str, int]:
+            await self._ask(
+                "POST /v1/tubes/@-albums/jobs", {"body": name, "key": name, "ttr": "1h"}
+            )
+            held = await reserve("albums")
+            for step, bodies in enumerate(steps):
+                tube, jobs = (
+                    f"{self._prefix}-{name}",
+                    [{"body": one, "ttr": "1h"} for one in bodies],
+                )
+                await end(held, "parts", tube=tube, jobs=jobs, step=step, **options)
+            return held
+
+        await end(running := await put("running", ["a.jpg", "b.jpg"], ["publish"]), "delete")
+        await end(await reserve("running"), "delete", result="small-a.jpg")
+        self.secrets["flow"] = running[0], *await reserve("running")
+        await end(await put("failed", ["c.jpg"], ["publish"]), "delete")
+        await end(await reserve("failed"), "fail", error=ERROR)
+        await put("building", ["report"], always=True)
 
     async def _schedules(self) -> None:
         job = {"tube": f"{self._prefix}-reports", "body": {"report": "sales"}, "priority": 2}

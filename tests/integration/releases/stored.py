@@ -25,7 +25,7 @@ from coterie.version import __version__
 ROOT = Path(__file__).parents[3]
 DATA = ROOT / "tests/data/releases"
 
-RELEASES = {"0.6.0": "3ab64e8d"}
+RELEASES = {"0.6.0": "3ab64e8d", "0.7.0": "0d7f2038"}
 """The commit of each release, oldest first."""
 
 EARLIER = [release for release in RELEASES if release != __version__]

@@ -106,6 +106,13 @@ async def continue_as_clients(node: OnlyNode, prefix: str, secrets: dict) -> Non
     assert granted["token"] > secrets["lock"]
     job, token = secrets["job"]
     await ask(f"POST {job}/delete", token=token)
+    if "flow" in secrets:
+        flow, part, token = secrets["flow"]
+        await ask(f"POST {part}/delete", token=token, result="small-b.jpg")
+        [last] = (await ask(f"POST /v1/tubes/{prefix}-running/reserve"))["jobs"]
+        assert last["body"] == "publish"
+        results = (await node.ask(f"GET {flow}/results"))["results"]
+        assert [one["result"] for one in results] == ["small-a.jpg", "small-b.jpg"]
     ticket, token = secrets["turn"]
     await ask(f"POST /v1/fifos/{prefix}-checkout/tickets/{ticket}/done", token=token)
     place = await node.ask(f"GET /v1/rooms/{prefix}-open/status", token=secrets["pass"])

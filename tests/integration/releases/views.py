@@ -49,6 +49,11 @@ async def views_of(machine: Machine) -> dict[str, Any]:
             pages.append(await read(f"{path}&after={quote(str(after), safe='')}"))
         return [item for page in pages for item in page[items]]
 
+    async def read_job(path: str) -> None:
+        if (await read(path)).get("parts"):
+            await read(f"{path}/parts")
+            await read(f"{path}/results")
+
     try:
         async with aiohttp.ClientSession("http://{}:{}".format(*gateway.addresses[0])) as http:
             for kind, member in LISTS.items():
@@ -61,7 +66,7 @@ async def views_of(machine: Machine) -> dict[str, Any]:
                         jobs = await read_all(f"{path}/jobs?state={state}&limit=100", "jobs")
                         # A list leaves out some members, such as the traceback.
                         for job in jobs[:10]:
-                            await read(f"/v1/jobs/{job['job']}")
+                            await read_job(f"/v1/jobs/{job['job']}")
     finally:
         await gateway.stop(grace_s=0.1)
     return views

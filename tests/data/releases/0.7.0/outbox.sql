@@ -1,0 +1,12 @@
+BEGIN TRANSACTION;
+CREATE TABLE "coterie_outbox" ("id" integer NOT NULL PRIMARY KEY AUTOINCREMENT, "backend" varchar(200) NOT NULL, "tube" varchar(200) NOT NULL, "group" varchar(200) NOT NULL, "key" varchar(32) NOT NULL, "request" text NOT NULL, "created_at" datetime NOT NULL, "claim" varchar(32) NOT NULL, "claims" integer NOT NULL, "claimed_until" datetime NULL, "error" text NOT NULL, CONSTRAINT "coterie_outbox_key" UNIQUE ("key"));
+INSERT INTO "coterie_outbox" VALUES(3,'site/default','site/default','Zoë','2bc3e68e96bd453392840f31b951e29d','{"body":{"task":"shop.tasks.bill","enqueued_at":"2027-01-10T07:01:27.722892Z","args":["outbox-1",[{"bolts":3}]],"kwargs":{"customer":"Zoë"}},"name":"shop.tasks.bill","key":"2bc3e68e96bd453392840f31b951e29d","priority":0,"group":"Zoë","ttr":"60000ms","keep":"86400000ms","retry":{"max_failures":27,"delay":null,"delay_max":null}}','2027-01-10 07:01:27.765','',0,NULL,'');
+INSERT INTO "coterie_outbox" VALUES(4,'site/default','site/default','Zoë','56902f658d116ad86ab50e59b95c3143','{"body":{"task":"shop.tasks.bill","enqueued_at":"2027-01-10T07:01:28.805052Z","args":["outbox-2",[{"bolts":3}]],"kwargs":{"customer":"Zoë"}},"name":"shop.tasks.bill","key":"56902f658d116ad86ab50e59b95c3143","priority":0,"group":"Zoë","ttr":"60000ms","keep":"86400000ms","retry":{"max_failures":27,"delay":null,"delay_max":null}}','2027-01-10 07:01:28.808','',0,NULL,'');
+CREATE TABLE "django_migrations" ("id" integer NOT NULL PRIMARY KEY AUTOINCREMENT, "app" varchar(255) NOT NULL, "name" varchar(255) NOT NULL, "applied" datetime NOT NULL);
+INSERT INTO "django_migrations" VALUES(1,'coterie','0001_initial','2027-01-10 07:01:09.531911');
+CREATE INDEX "coterie_outbox_tube" ON "coterie_outbox" ("backend", "tube", "id");
+CREATE INDEX "coterie_outbox_group" ON "coterie_outbox" ("group", "id");
+DELETE FROM "sqlite_sequence";
+INSERT INTO "sqlite_sequence" VALUES('django_migrations',1);
+INSERT INTO "sqlite_sequence" VALUES('coterie_outbox',4);
+COMMIT;
