@@ -424,7 +424,7 @@ class Host:
     def _died(self, trace_text: str) -> None:
         """Handle that the process has ended in the middle of its work, and start it again soon."""
         world = self.world
-        power = not world.plan.kill_only and self.rng.random() < 0.6
+        power = not world.plan.kill_only and self.rng.random() < 0.6 and not world.is_calm
         self._end(power=power)
         world.log(self.name, f"{trace_text}{', with a power loss' if power else ''}")
         world.at(world.now_us + self.rng.randrange(20 * MS, 2 * SECOND), self.start, lane=self.lane)

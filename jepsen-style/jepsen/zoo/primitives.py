@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from coterie.api.batch import Batch
 from coterie.api.fifos import WAITING
-from coterie.api.jobs import Cancelled, Rate
+from coterie.api.jobs import Cancelled, PutJob, Rate
 from coterie.api.rooms import JoinRoom
 from coterie.machine import batch
 from coterie.machine.kernel.core import Core
@@ -415,7 +415,12 @@ def _rate_exceeded() -> Off:
 
 def _reserved_job_replaced() -> Off:
     """A put with `replace` cancels a job that a worker has reserved."""
-    return replaced(JobStore, take_key=JobStore.cancel)
+
+    def careless(self: Jobs, command: PutJob) -> None:
+        if (job := self.store.by_key(command.tube, command.key)) is not None:
+            self.store.cancel(job)
+
+    return replaced(Jobs, _free_key=careless)
 
 
 def _results_dropped() -> Off:
