@@ -44,7 +44,7 @@ class Cell:
 
     Attributes:
         p50_ms, p99_ms, longest_ms: latency of the first request of a cycle.
-        follower_us, learner_us: means; 0 if there are no such nodes.
+        follower_us: the mean; 0 without followers.
         busiest_us: of the node that used the most.
         others: share of the machine's CPU time that other processes and the kernel used.
     """
@@ -56,7 +56,6 @@ class Cell:
     longest_ms: float
     leader_us: float
     follower_us: float
-    learner_us: float
     busiest_us: float
     client_us: float
     others: float
@@ -103,7 +102,6 @@ def measure(
         longest_ms=latencies[-1] / 1e6,
         leader_us=nodes_us[0],
         follower_us=fmean(nodes_us[1:NODES] or [0]),
-        learner_us=fmean(nodes_us[NODES:] or [0]),
         busiest_us=max(nodes_us),
         client_us=client_us,
         others=max(0.0, machine_s - sum(cpu_s)) / seconds / (os.cpu_count() or 1),

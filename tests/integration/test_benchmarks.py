@@ -93,7 +93,7 @@ def test_each_load_runs_with_a_learner_delay_and_slow_syncs(
     for run, [measured] in rounds.items():
         # A busy machine can only add to these times. A read needs no sync.
         assert measured.p50_ms >= (6 if run.case.work == "read" else 12), run
-        assert 0 < measured.learner_us <= measured.busiest_us
+        assert 0 < measured.follower_us <= measured.busiest_us
 
 
 @pytest.mark.floods
