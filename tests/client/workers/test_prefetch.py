@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from coterie.api.jobs import DeleteJobs, ReserveJobs, ReturnJobs
-from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
 from coterie.client.rpc import outcomes
 from coterie.client.rpc.requests import Request, Response
@@ -241,25 +240,39 @@ def test_a_worker_of_the_fixture_reserves_nothing_ahead(coterie: VirtualCluster)
 
 
 @pytest.mark.long
-async def test_a_coroutine_that_blocks_costs_no_other_job_an_attempt(
+async def test_a_coroutine_that_blocks_costs_no_received_job_an_attempt(
     coterie_fresh_cluster: ProcessCluster,
 ) -> None:
-    """The deletes before it are not sent yet, and the jobs behind it cannot be returned."""
-    started = []
+    """The deletes before it are not sent yet, and the jobs behind it cannot be returned.
+
+    A reserve can be in flight too. The worker cannot renew its jobs, because it has not read the response.
+    """
+    started, received = [], set()
+
+    class Observed(InterceptedClient):
+        async def call(self, request: Request, **options: Any) -> Response:
+            response = await super().call(request, **options)
+            if request.operation == "reserveFromTubes" and all(
+                job.body != "blocks" for job in started
+            ):
+                received.update(job["job"] for job in response.body["jobs"])
+            return response
 
     async def handle(job: AsyncJob) -> None:
-        started.append(job.attempt)
+        started.append(job)
         if job.body == "blocks":
             time.sleep(6)
-        if job.body == "last":
+        if len(started) == 257:
             worker.stop()
 
-    async with AsyncClient(coterie_fresh_cluster.urls) as client:
+    async with Observed(coterie_fresh_cluster.urls[0]) as client:
         tube = client.tube("blocked-behind")
-        await tube.put_many(["x"] * 205 + ["blocks"] + ["x"] * 50 + ["last"], ttr="3s")
+        await tube.put_many(["x"] * 205 + ["blocks"] + ["x"] * 51, ttr="3s")
         worker = client.worker(tube.name, handle=handle)
         await worker.run()
-        assert (started, await tube.jobs()) == ([1] * 257, [])
+        assert (len({job.id for job in started}), await tube.jobs()) == (257, [])
+        assert {job.attempt for job in started if job.id in received} == {1}
+        assert {job.failures for job in started} == {0}
 
 
 async def test_the_line_of_a_stop_counts_only_running_functions(
