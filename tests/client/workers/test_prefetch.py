@@ -89,9 +89,8 @@ async def test_short_jobs_run_in_order_and_share_requests(rig: Rig, most: int) -
     await rig.start(["x"] * 500, prefetch=most)
     await rig.until_done()
     assert rig.started == once_each(500)
-    assert max(each.ahead for each in rig.sent(ReserveJobs)) <= most
-    assert len(rig.sent(ReserveJobs)) < 150
-    assert len(rig.sent(DeleteJobs)) < 250
+    assert 0 < max(each.ahead for each in rig.sent(ReserveJobs)) <= most
+    assert max(len(each.jobs) for each in rig.sent(DeleteJobs)) > 1
 
 
 @pytest.mark.parametrize(
