@@ -85,12 +85,18 @@ def once_each(count: int) -> list[tuple[int, int]]:
 
 
 @pytest.mark.parametrize("most", [5, 100])
-async def test_short_jobs_run_in_order_and_share_requests(rig: Rig, most: int) -> None:
+async def test_short_jobs_run_in_order_and_share_requests(
+    rig: Rig, most: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # On a slow machine, this timer would send more requests.
+    monkeypatch.setattr(outcomes, "GATHER_S", 3_600)
     await rig.start(["x"] * 500, prefetch=most)
     await rig.until_done()
     assert rig.started == once_each(500)
     assert 0 < max(each.ahead for each in rig.sent(ReserveJobs)) <= most
     assert max(len(each.jobs) for each in rig.sent(DeleteJobs)) > 1
+    assert len(rig.sent(ReserveJobs)) < 150
+    assert len(rig.sent(DeleteJobs)) < 250
 
 
 @pytest.mark.parametrize(

@@ -173,10 +173,8 @@ class Objects:
             )
             held = await reserve("albums")
             for step, bodies in enumerate(steps):
-                tube, jobs = (
-                    f"{self._prefix}-{name}",
-                    [{"body": one, "ttr": "1h"} for one in bodies],
-                )
+                tube = f"{self._prefix}-{name}"
+                jobs = [{"body": one, "ttr": "1h"} for one in bodies]
                 await end(held, "parts", tube=tube, jobs=jobs, step=step, **options)
             return held
 
