@@ -38,7 +38,7 @@ async function work(job: Job<{ label: string; kind: string; seconds: number }>) 
 
 const client = new Client();
 const worker = client.worker(process.argv.slice(2), work, { concurrency: 4, maxRunMs: 100_000 });
-process.once("SIGTERM", () => void worker.stop());
+process.once("SIGTERM", () => void worker.stop({ graceMs: 25_000 }));
 try {
   await worker.done;
 } catch (error) {
