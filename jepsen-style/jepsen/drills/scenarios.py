@@ -119,18 +119,19 @@ async def workers_crash(drill: Drill) -> None:
         if name.startswith(tubes):
             drill.app.spawn(drill.app.run_mortal(name))
     await asyncio.sleep(30)
-    async with drill.cause(minutes=10), drill.site.client() as client:
+    async with drill.cause(), drill.site.client() as client:
         await drill.app.put_short_jobs(client, 1_000)
         while (await client.tube("mail").show()).ready > 700:  # noqa: ASYNC110 - the workers are at full speed then
             await asyncio.sleep(0.001)
         drill.app.is_crashing = True
         await drill.notice("workers_dying mail", 'tube "mail"', "workers died", "rollback")
-    # Before the rollback, because a warning can end within seconds of it.
-    advices = [
-        await drill.diagnose(f'tube "{tube}"', "workers died")
-        for tube in tubes
-        if f"workers_dying {tube}" in drill.monitor.samples[-1].warnings
-    ]
+        await drill.until_minute(10)
+        # Before the rollback, because a warning can end within seconds of it.
+        advices = [
+            await drill.diagnose(f'tube "{tube}"', "workers died")
+            for tube in tubes
+            if f"workers_dying {tube}" in drill.monitor.samples[-1].warnings
+        ]
     drill.app.is_crashing = False
     for advice in advices:
         if "by themselves" not in advice:
