@@ -396,6 +396,7 @@ async def test_until_held_returns_although_no_check_has_seen_the_grace_time() ->
 
     kept = RenewerSetup(slow)
     await kept.at(9_000 - 1)
+    kept.renewer._cancel_timer()  # It follows the real clock.
     kept.now_ms = 9_500
     assert kept.renewer.state == "grace"
     waiting = asyncio.ensure_future(kept.renewer.until_held())
