@@ -45,7 +45,7 @@ LONG = re.compile(
         | fronts/test_(beanstalkd_differential|goyaad_go)
         | gateway/openapi/test_openapi_fuzz
         | jepsen/test_(checkers_reference|go_programs|porcupine|preload|runner|smoke|spin|stock|testbed|workloads|zoo)
-        | launcher/(test_guard|children/test_(log|starting)\.py)
+        | launcher/(test_guard|children/test_(contexts|giving_up|log|replacing|retry_on|starting|stopping)\.py)
         | replication/test_starved
         | simulation/test_(multilocks_workload|sale)
         | test_installing

@@ -19,9 +19,9 @@ def scaled(count: int) -> int:
 
 
 def mostly_long(numbers: range) -> list[object]:
-    """Return the numbers of walks as parameters. The first quarter are short tests, and the others are long."""
+    """Return the numbers of walks as parameters. The first eighth are short tests, and the others are long."""
     return [
-        pytest.param(number, marks=() if number < len(numbers) / 4 else pytest.mark.long)
+        pytest.param(number, marks=() if number < len(numbers) / 8 else pytest.mark.long)
         for number in numbers
     ]
 

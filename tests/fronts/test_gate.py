@@ -189,6 +189,7 @@ async def test_a_redirect_stays_at_the_site(sale: Sale, uri: str, location: str 
     assert (got.headers.get("Location"), got.code) == (location, 307 if location else 401)
 
 
+@pytest.mark.long
 async def test_requests_without_a_cookie_write_nothing_and_delay_no_visitor(sale: Sale) -> None:
     await sale.set(rate={"limit": 1, "per": "1s"})
     sale.writes()
@@ -278,6 +279,7 @@ async def test_polls_and_replays_cause_one_write_and_one_admission(sale: Sale) -
 
 
 @pytest.mark.parametrize("how", ["refuse_with", "fail_with"])
+@pytest.mark.long
 async def test_places_are_confirmed_after_many_failed_confirmations(sale: Sale, how: str) -> None:
     """A failed confirmation no longer counts as one in progress."""
     await sale.set(rate={"limit": 1_000, "per": "1m"}, paused=True)

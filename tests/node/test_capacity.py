@@ -309,6 +309,7 @@ def with_small_voter_away(make: Make) -> Nodes:
 
 
 @pytest.mark.parametrize("restarted", ["", "a", "b", "ab"])
+@pytest.mark.long
 def test_the_limit_of_an_absent_voter_stays_until_it_is_removed(make: Make, restarted: str) -> None:
     """It must be able to come back. A node that has never met it keeps the quota of the log."""
     nodes = with_small_voter_away(make)

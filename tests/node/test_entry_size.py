@@ -58,6 +58,7 @@ def largest_entry(term: LeaderTerm, start: bytes, work: int) -> bytes:
 
 
 @pytest.mark.parametrize("memory_max", [1 << 27, 1 << 40])
+@pytest.mark.long
 def test_three_full_queues_fit_into_an_append(memory_max: int) -> None:
     settings = node_settings(load({"node": "a", "data": "data"}, {}), memory_max)
     term, engine = LeaderTerm(settings), settings.engine

@@ -26,6 +26,7 @@ def problems(nodes: Nodes) -> dict[str, str]:
     return {f"{s.reason} {s.name}".strip(): s.text for s in symptoms_of(cluster_view(nodes["a"]))}
 
 
+@pytest.mark.long
 def test_a_follower_on_a_full_link_is_not_ready(make: Make) -> None:
     """The reports of the leader are as late as its entries, so they show the follower no missing ones."""
     nodes = make()

@@ -1086,6 +1086,7 @@ def restart(nodes: Nodes, names: str) -> None:
 
 @pytest.mark.parametrize("times", [1, 5])
 @pytest.mark.parametrize("names", ["abc", "ab"])
+@pytest.mark.long
 def test_a_restart_of_an_idle_cluster_gives_no_lease_its_time_again(
     make: Make, names: str, times: int
 ) -> None:

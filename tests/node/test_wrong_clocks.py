@@ -46,6 +46,7 @@ def assert_not_early(nodes: Nodes) -> None:
 @pytest.mark.parametrize("wrong", "ab", ids=["leader", "follower"])
 @pytest.mark.parametrize("ahead_ms", [YEAR_MS, -YEAR_MS])
 @pytest.mark.parametrize("is_first", [True, False])
+@pytest.mark.long
 def test_one_wrong_clock_changes_nothing(
     make: Make, wrong: str, ahead_ms: int, is_first: bool
 ) -> None:

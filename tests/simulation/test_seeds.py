@@ -53,7 +53,9 @@ def test_random_plans(first: int) -> None:
     assert summary.counts["acknowledged"] > 20 * CHUNK
 
 
-@pytest.mark.parametrize("workload", [*OTHERS, workloads.MIXED])
+@pytest.mark.parametrize(
+    "workload", [*(pytest.param(name, marks=pytest.mark.long) for name in OTHERS), workloads.MIXED]
+)
 def test_all_workloads(workload: str) -> None:
     """Single ones, and all together."""
     seeds = range(scaled(6 if workload == workloads.MIXED else 1))
@@ -152,6 +154,7 @@ def test_a_cluster_without_faults() -> None:
     assert result.counts["acknowledged"] > 50
 
 
+@pytest.mark.long
 def test_a_seed_can_be_repeated() -> None:
     """With and without a trace."""
     first = run_job(Job(11, seconds=8.0))
@@ -232,6 +235,7 @@ def test_a_run_with_the_listed_faults_of_a_seed_is_the_same_run() -> None:
     assert run_job(replace(job, injections=listed)).hash == first.hash
 
 
+@pytest.mark.long
 def test_a_failure_is_reduced_to_the_fault_that_it_needs() -> None:
     """A node that reuses its request numbers needs a restart, and nothing else."""
     faults = ["wrong_clock", "clog", "slow_disk", "crash_most", "wrong_clock", "reset"]
@@ -252,6 +256,7 @@ def test_a_void_seed_does_not_count_as_passed() -> None:
     assert not summary.counts
 
 
+@pytest.mark.long
 def test_init_must_succeed_once_no_messages_are_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     plan = replace(
         make_plan(1, nodes=5, seconds=0.1),

@@ -370,6 +370,7 @@ def test_a_bomb_takes_little_memory(data: bytes) -> None:
     assert peak < 20 * 2**20
 
 
+@pytest.mark.long
 def test_an_append_of_very_many_small_entries_passes() -> None:
     """A follower that is far behind gets 4 MiB of small entries at once, which is allowed."""
     entries = tuple((at, 5, b"timer-entry-of-twenty"[:20]) for at in range(9, 9 + 2**22 // 20))

@@ -91,6 +91,7 @@ def test_a_later_version_passes_these_tests(tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_a_changed_number_of_steps_is_found(tmp_path: Path) -> None:
     assert "but recorded Results(" in run_in(OTHER_STEPS, tmp_path, "results_of_its_logs")
 
@@ -107,6 +108,7 @@ def statements_that_count() -> Iterator[tuple[str, int]]:
 
 
 @pytest.mark.timeout(600)
+@pytest.mark.long
 def test_the_logs_reach_every_count_of_steps_every_timer_and_every_backlog() -> None:
     """If this fails, add a unit test or a case in `rare_steps.py`, delete `level-N.log`, and run `make generate`."""
     missing: set[object] = {*statements_that_count(), *Machine()._timers}

@@ -120,6 +120,7 @@ async def test_an_address_in_use_ends_with_71(tmp_path: Path, setting: str) -> N
     )
 
 
+@pytest.mark.long
 async def test_a_foreign_address_ends_with_71(tmp_path: Path) -> None:
     """No interface of this machine has it."""
     flags = ("--http", "192.0.2.1:7101", "--insecure", "on", "--listen", "127.0.0.1:0")

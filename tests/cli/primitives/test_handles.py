@@ -134,6 +134,7 @@ def test_several_tickets_have_one_handle(shell: Shell) -> None:
 
 
 @pytest.mark.parametrize("line", ["resources claim x {} --ttl 1h", "claim x {} --ttl 1h -- true"])
+@pytest.mark.long
 async def test_a_waiter_has_a_short_ttl_and_keeps_its_place(shell: Shell, line: str) -> None:
     shell.line("coterie resources issue x u")
     shell.line("TOKEN=$(coterie resources claim x --ticket t -o name)")
@@ -153,6 +154,7 @@ async def test_a_waiter_has_a_short_ttl_and_keeps_its_place(shell: Shell, line: 
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.long
 async def test_a_signal_ends_the_wait_in_the_cluster(number: signal.Signals) -> None:
     async with ProxiedNode() as node:
         node.hold("x")

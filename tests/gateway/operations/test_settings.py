@@ -169,7 +169,7 @@ def test_the_cases_cover_all_settings_of_the_contract() -> None:
     assert covered == SETTINGS.keys() - NOT_SETTINGS
 
 
-@pytest.mark.parametrize("in_batch", [False, True])
+@pytest.mark.parametrize("in_batch", [False, pytest.param(True, marks=pytest.mark.long)])
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.view)
 async def test_a_change_of_one_setting_keeps_the_others(
     make_api: MakeApi, case: Case, in_batch: bool

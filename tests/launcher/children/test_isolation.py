@@ -7,11 +7,14 @@ import select
 import signal
 from decimal import Decimal
 
+import pytest
+
 from coterie.testing import VirtualCluster
 from tests.django.working import until
 from tests.launcher.children.project import Project, only_app, only_django
 
 
+@pytest.mark.long
 def test_functions_that_log_reach_their_limit_and_the_worker_continues(project: Project) -> None:
     jobs = [project.put("logs") for _ in range(4)]
     last = project.put("healthy", {"value": 7})
@@ -32,6 +35,7 @@ def test_a_call_that_blocks_is_interrupted_at_its_line(project: Project) -> None
     assert project.pids("rolled back", 1) != project.pids("healthy"), "the child was reused"
 
 
+@pytest.mark.long
 def test_a_loop_in_c_is_killed_after_its_limit(project: Project) -> None:
     job = project.put("loops_in_c")
     project.at_import("children.process.DUMP_AFTER_MS = 0")
@@ -134,6 +138,7 @@ def test_an_error_in_a_loop_over_an_async_generator_does_not_replace_its_child(
 
 
 @only_app
+@pytest.mark.long
 def test_work_that_has_ended_does_not_replace_a_child(
     project: Project, coterie: VirtualCluster
 ) -> None:

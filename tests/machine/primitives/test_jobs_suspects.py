@@ -299,12 +299,14 @@ def test_the_backlog_of_a_crash_loop_drains_after_the_rollback(drive: Drive) -> 
 
 
 @pytest.mark.parametrize("crashes_s", [240, 3_600])
+@pytest.mark.long
 def test_a_retry_after_the_rollback_restores_the_full_speed(drive: Drive, crashes_s: int) -> None:
     assert crash_loop(drive, crashes_s, retries=True) <= 60 + 50
     assert len(drive.machine.jobs) == 0
 
 
 @pytest.mark.parametrize(("crashes_s", "are_given_up"), [(15 * 60, False), (45 * 60, True)])
+@pytest.mark.long
 def test_only_a_long_crash_loop_makes_healthy_jobs_failed(
     drive: Drive, crashes_s: int, are_given_up: bool
 ) -> None:

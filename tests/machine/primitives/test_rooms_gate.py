@@ -288,6 +288,7 @@ def test_a_rate_is_spread_evenly(rate: tuple[int, int], window: tuple[int, int])
 
 
 @pytest.mark.parametrize("is_served", [False, True])
+@pytest.mark.long
 def test_a_long_stay_needs_few_steps(is_served: bool) -> None:
     """Three hours at one step per second, which are far more steps than a room can store."""
     stay_ms = 10_800_000

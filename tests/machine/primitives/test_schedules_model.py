@@ -246,6 +246,7 @@ def test_schedules_agree_with_the_model(number: int, seed: int) -> None:
     walked(number, seed)
 
 
+@pytest.mark.long
 def test_the_walks_cover_all_outcomes() -> None:
     met = set().union(*(walked(number, 0) for number in range(3)))
     outcomes = ScheduleSet, ScheduleDeleted, ScheduleNotFound, DueTimeSet, DueTimeOutdated
