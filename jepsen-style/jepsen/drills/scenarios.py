@@ -359,11 +359,10 @@ async def overload_ends(drill: Drill) -> None:
             phases = half, 10, 6 * half, 6, half, 600
             async with loads.flood(drill.site, "impatient", *phases, sdk=sdk) as seconds:
                 await drill.until(lambda: len(seconds) >= 26, 60)
-            before, after = loads.total(seconds[:10]), loads.total(seconds[21:26])
-            failed, share = before.refused + before.unknown, after.done / 5 / half
-            drill.require(
-                "contains", not failed, f"{sdk}: {failed} calls failed before the overload"
-            )
+            failed = [one.refused + one.unknown for one in seconds[:10]]
+            problem = f"{sdk}: calls failed before the overload; by second: {failed}"
+            drill.require("contains", not any(failed), problem)
+            share = loads.total(seconds[21:26]).done / 5 / half
             figure = f"{sdk}: 5 to 10 s after the overload, {share:.0%} of {half:.0f} calls a second succeeded"
             drill.require("recovers", share >= 0.8, figure)
             drill.figures.append(f"{figure}.")
