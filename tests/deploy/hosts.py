@@ -10,6 +10,7 @@ import sys
 import time
 import zlib
 from collections.abc import Iterator
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ import pytest
 from jepsen.tools.debian_programs import TOOLS
 from tests.deploy.files import ROOT
 from tests.deploy.manual import Shell
+from tests.integration.releases.stored import EARLIER, check_out
 
 PACKAGES = (
     "systemd,systemd-sysv,dbus,python3,python3-venv,openssl,rsync,"
@@ -97,13 +99,14 @@ def _debian() -> Path:
 
 
 def _wheels(scratch: Path) -> Path:
-    """Download the packages of the lock files."""
+    """Download the packages of the lock files, and those of the earlier releases."""
     assert sys.version_info[:2] == (3, 11), "the wheels must suit Debian 12: use PYTHON=python3.11"
     # An environment of uv has no pip.
     subprocess.run([sys.executable, "-m", "venv", scratch / "pip"], check=True)
     download = [scratch / "pip/bin/pip", "download", "--quiet", "--no-deps"]
-    for name in ("build", "deploy"):
-        lock = ROOT / "requirements" / f"{name}.lock"
+    trees = [ROOT, *(check_out(release, scratch) for release in EARLIER)]
+    for tree, name in product(trees, ("build", "deploy")):
+        lock = tree / "requirements" / f"{name}.lock"
         subprocess.run([*download, "--dest", scratch / "wheels", "--requirement", lock], check=True)
     return scratch / "wheels"
 
